@@ -78,12 +78,14 @@ class CommandCall:
     """A command to run.
 
     Attributes:
-        name: the name by which `Commands.is_running` finds it; empty if that is not needed.
+        name: the name by which a later process finds it. Only one of a name runs at a time.
         arguments: the program, followed by its arguments.
         environment: variables that it gets besides the usual ones.
         seconds: how long it may run.
         secrets: the names of the variables whose value is a reference to a secret.
         grace_seconds: how long it has to exit after each signal, once `seconds` have passed.
+        start_id: identifies this start in `Commands.stored_result`; empty if the command changes
+            nothing.
     """
 
     name: str
@@ -92,6 +94,7 @@ class CommandCall:
     seconds: float
     secrets: tuple[str, ...] = ()
     grace_seconds: float = GRACE_SECONDS
+    start_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +109,10 @@ class CommandResult:
 class Commands(Protocol):
     """The interface through which an action runs commands on this host."""
 
+    @property
+    def place(self) -> str:
+        """Where commands run. One that was started in another place can't be found from here."""
+
     async def run(self, call: CommandCall) -> CommandResult:
         """Run a command and wait until it exits.
 
@@ -113,12 +120,23 @@ class Commands(Protocol):
             StepFailed: it could not be started; nothing was done.
         """
 
-    def is_running(self, name: str) -> bool:
-        """Return whether a command with that name is running, whichever process started it."""
+    async def wait_for(self, name: str, seconds: float) -> bool:
+        """Wait up to `seconds` for a command, whichever process started it.
+
+        Return whether no command with that name is running any more.
+        """
+
+    def was_started(self, name: str) -> bool:
+        """Return whether a command with that name was ever started here."""
+
+    def stored_result(self, name: str, start_id: str) -> CommandResult | None:
+        """Return the result of that start of a command; None if it isn't known here."""
 
 
 class NoCommands:
     """A `Commands` for where no command may run, such as during planning."""
+
+    place = ""
 
     async def run(self, call: CommandCall) -> CommandResult:
         """Raise `InternalError`."""
@@ -126,10 +144,20 @@ class NoCommands:
             f"no command can be run here: {call.arguments[0]}", hint="Report it as a bug."
         )
 
-    def is_running(self, name: str) -> bool:
+    async def wait_for(self, name: str, seconds: float) -> bool:
+        """Return True: nothing is running."""
+        del name, seconds
+        return True
+
+    def was_started(self, name: str) -> bool:
         """Return False."""
         del name
         return False
+
+    def stored_result(self, name: str, start_id: str) -> CommandResult | None:
+        """Return None."""
+        del name, start_id
+        return None
 
 
 class Objects(Protocol):
@@ -194,6 +222,7 @@ class StepContext(RuleContext):
         commands: runs commands on this host.
         timeout_ms: how long the step may take.
         time_left_ms: returns what is left of an optional command's timeout; None for other steps.
+        is_in_doubt: the engine is finding out whether the last request took effect.
         lost_why: why the outcome of the last request is not known.
         marked_evidence: SHA-256 of what a person submitted to show that the step was done.
         planned_actions: returns the specs of the steps of this runbook and its child runbooks,
@@ -215,6 +244,7 @@ class StepContext(RuleContext):
     commands: Commands = field(default_factory=NoCommands)
     timeout_ms: int = 3_600_000
     time_left_ms: Callable[[], int | None] = lambda: None
+    is_in_doubt: bool = False
     lost_why: str = ""
     past_run: Callable[[str], PastRun] = _refuse_past_run
     past_lineage: Callable[[str], Lineage] = lambda _: Lineage()

@@ -1,7 +1,8 @@
 """Run a command that the author of a runbook has written: the action `command`.
 
 drengine can't see what such a command does. An optional `check` command shows by its exit code
-whether the work is done. Without a check, a person must decide that after a crash. A read-only
+whether the work is done. A command outlives drengine, and a resume on the same host waits for it
+and uses its result. If there is neither a result nor a check, a person must decide. A read-only
 command can simply run again.
 """
 
@@ -11,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
+from uuid import uuid4
 
 from drengine.actions.action import (
     GRACE_SECONDS,
@@ -37,7 +39,7 @@ from drengine.model.catalogue import (
     Repeat,
 )
 from drengine.model.findings import block, ok
-from drengine.model.secret import MASK
+from drengine.model.secret import MASK, NOT_KEPT
 from drengine.runbook.input_types import looks_secret
 from drengine.shell import command
 
@@ -50,6 +52,7 @@ _MAX_SHOWN_CHARACTERS: Final = 2_000
 _LAST_LINES: Final = 10
 _RUN: Final = "run"
 _CHECK: Final = "check"
+_STILL_RUNS: Final = "the command that an earlier process started still runs"
 
 
 @dataclass(frozen=True)
@@ -59,34 +62,45 @@ class RunCommand(Action):
     stays = "what the command did stays, unless a step that cleans up has taken it away"
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Find out whether the command's work is done, by running its `check` command.
+        """Find out whether the command's work is done, from its stored result or its `check`.
 
-        The result is `Busy` while a command from an earlier process still runs. It is
-        `Undecidable` if the check gives no clear answer, or if there is no check and the command
-        was started before.
+        It first waits for a command that an earlier process started. The result is `Undecidable` if
+        the check gives no clear answer, if there is no check and the command was started before, or
+        if the command may still be running on another host.
 
         Raises:
             GuardError: the command has failed before and the check can't tell whether it is done,
                 or an argument has no value.
         """
         _format_arguments(ctx.values[_RUN])  # raises if an argument has no value
-        if ctx.sends and ctx.commands.is_running(_process_name(ctx)):
-            return Busy("the command that an earlier process started still runs", 5_000)
+        if not await _wait_for_last_start(ctx):
+            return Busy(_STILL_RUNS, 5_000)
+        run_result = _stored_result(ctx)
+        # A success that the journal has already was verified, so now only the check counts.
+        is_recorded = ctx.outputs.get(ctx.step, {}).get("exit_code") == DONE
+        if run_result is not None and run_result.exit_code == DONE and not is_recorded:
+            return Present(_step_outputs(ctx, run_result), "the command ended with exit code 0")
         if _CHECK not in ctx.values:
             if ctx.sends:
                 return _unknown_outcome(ctx)
             return Absent()
         check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
         if check_result.exit_code == DONE:
-            return Present(_step_outputs(ctx, check_result), "its check says that it is done")
+            outputs = _step_outputs(ctx, run_result or check_result)
+            return Present(outputs, "its check says that it is done")
         if check_result.exit_code == NOT_DONE:
-            return Absent("its check says that it is not done")
+            why = "its check says that it is not done"
+            return _unknown_outcome(ctx, why) if _may_run_elsewhere(ctx) else Absent(why)
         why = f"its check could not tell: {_describe_exit(check_result)}"
         if ctx.refused:
             raise GuardError(f"{why}; nothing was started", hint=_resume_hint(ctx, "the check"))
         if ctx.sends:
             return _unknown_outcome(ctx, why)
         return Undecidable(why, _resume_hint(ctx, "the check"))
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Return where the command is about to start, and an id for finding its result."""
+        return {"place": ctx.commands.place, "holder": ctx.holder, "start_id": uuid4().hex}
 
     async def start(self, ctx: StepContext) -> JsonObject:
         """Run the command, wait until it exits, and return the step's outputs.
@@ -96,6 +110,7 @@ class RunCommand(Action):
         Raises:
             CommandFailed: it failed or timed out, and no check says that its work is done.
             StepFailed: it could not be started.
+            UnknownOutcome: it was started, but its exit code was lost.
         """
         run_result = await _run_command(ctx, _RUN, ctx.timeout_ms / 1000)
         if run_result.exit_code == DONE:
@@ -117,8 +132,15 @@ class RunCommand(Action):
         )
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Run the check, and require every output that the runbook declares."""
+        """Run the check, and require every output that the runbook declares.
+
+        A person may report the step as done while its command still runs. Later steps wait for it.
+        """
+        if not await _wait_for_last_start(ctx):
+            return Verified((block(COMMAND, _STILL_RUNS, "Wait until it has ended, or end it."),))
         outputs: Mapping[str, Any] = ctx.outputs.get(ctx.step, {})
+        if run_result := _stored_result(ctx):
+            outputs = {**_parse_declared_outputs(ctx, run_result), **outputs}
         if _CHECK in ctx.values:
             check_result = await _run_command(ctx, _CHECK, _CHECK_SECONDS)
             if check_result.exit_code != DONE:
@@ -140,6 +162,38 @@ class RunCommand(Action):
         return command("{}", ctx.values[_RUN])
 
 
+async def _wait_for_last_start(ctx: StepContext) -> bool:
+    """Wait for a command that an earlier process started; return whether none runs here now.
+
+    This waits in real time, because a command is no faster in a lab whose clock is.
+    """
+    if not ctx.sends:
+        return True
+    left_ms = ctx.time_left_ms()
+    # Ending a command that has timed out takes time, too.
+    seconds = ctx.timeout_ms / 1000 + 3 * GRACE_SECONDS if left_ms is None else left_ms / 1000
+    return await ctx.commands.wait_for(_process_name(ctx), seconds)
+
+
+def _stored_result(ctx: StepContext) -> CommandResult | None:
+    """Return how the step's last command ended; None if this host doesn't know."""
+    if "start_id" not in ctx.before:
+        return None
+    return ctx.commands.stored_result(_process_name(ctx), str(ctx.before["start_id"]))
+
+
+def _may_run_elsewhere(ctx: StepContext) -> bool:
+    """Return whether the step's last command may still run where this host can't see it."""
+    if not ctx.is_in_doubt or not ctx.sends:
+        return False
+    if _stored_result(ctx) is not None:
+        return False
+    if "place" not in ctx.before:  # earlier releases didn't record it
+        return not ctx.commands.was_started(_process_name(ctx))
+    # The holder tells apart two machines that have the same name and folders.
+    return (ctx.before["place"], ctx.before["holder"]) != (ctx.commands.place, ctx.holder)
+
+
 def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
     """Return the probe result that asks a person to find out what the command did."""
     advice = command(
@@ -150,7 +204,15 @@ def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
     )
     if not check_problem:
         advice += "\nIf it changes nothing, add `read_only: true` to its `with` for future runs."
-    why = "\n".join(filter(None, (ctx.lost_why, check_problem)))
+    reasons = [ctx.lost_why]
+    run_result = _stored_result(ctx)
+    if run_result is not None and _describe_exit(run_result) not in ctx.lost_why:
+        reasons.append(f"the command has ended: {_describe_exit(run_result)}")
+    if _may_run_elsewhere(ctx):
+        place = ctx.before.get("place", "another machine")
+        reasons.append(f"the command was started on {place}, and may still be running there")
+        advice = f"Make sure that the command has ended there. {advice}"
+    why = "\n".join(filter(None, (*reasons, check_problem)))
     return Undecidable(why or "no check tells what the command did", advice)
 
 
@@ -207,12 +269,13 @@ async def _run_command(ctx: StepContext, part: str, seconds: float) -> CommandRe
     may_change_something = part == _RUN and step.action != READ_COMMAND
     return await ctx.commands.run(
         CommandCall(
-            name=_process_name(ctx) if may_change_something else "",
+            name=_process_name(ctx) if part == _RUN else f"{_process_name(ctx)} ({part})",
             arguments=tuple(_format_arguments(ctx.values[part])),
             environment={name: _format_argument(value) for name, value in variables.items()},
             seconds=seconds,
             secrets=tuple(step.secrets),
             grace_seconds=grace,
+            start_id=str(ctx.before["start_id"]) if may_change_something else "",
         )
     )
 
@@ -240,7 +303,7 @@ def _parse_declared_outputs(ctx: StepContext, ended: CommandResult) -> dict[str,
 def _text_for_journal(ended: CommandResult) -> str:
     """Return what the command printed, or a placeholder if that looks like a secret."""
     text = "\n".join(filter(None, (ended.output.strip(), ended.errors.strip())))
-    return "(not kept: it looks like a secret)" if looks_secret(text) else text
+    return NOT_KEPT if looks_secret(text) else text
 
 
 def _last_lines(ended: CommandResult) -> str:

@@ -131,6 +131,7 @@ def make_environment(
     waits_for_people: bool,
     copies_to: Path | str | None,
     copied: Copied,
+    reporter: Reporter,
 ) -> Environment:
     """Return the services and settings that the engine needs to drive the plan.
 
@@ -157,7 +158,9 @@ def make_environment(
         waits_for_people=waits_for_people,
         copies_to="" if copies_to is None else str(copies_to),
         copied=copied,
-        commands=LocalCommands(home.folder / "commands", home.lab, home.lab_variables, secrets),
+        commands=LocalCommands(
+            home.folder / "commands", home.lab, home.lab_variables, secrets, reporter
+        ),
     )
 
 

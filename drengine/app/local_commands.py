@@ -1,38 +1,39 @@
-"""Run the commands of runbooks on this host, and mask the secrets in their output.
+"""Run the commands of runbooks on this host, and find those that an earlier process started.
 
 Each command runs in its own process group and an empty folder. It gets none of drengine's
 variables and no terminal. In a lab it gets the lab's addresses and credentials, and the empty
-folder as its home.
+folder as its home. Its parent is a `command_supervisor`, so it doesn't depend on this process.
+
+A command runs as long as its lock file is locked. Unlike a process id, a lock can't be mistaken
+for another process, and doesn't outlast a reboot.
 """
 
 from __future__ import annotations
 
 import asyncio
-import base64
 import json
 import os
 import re
-import signal
+import shutil
+import socket
+import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+import threading
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
-from urllib.parse import quote, quote_plus, unquote
+from typing import Any, Final
 
+from drengine import shell
 from drengine.actions.action import CommandCall, CommandResult
 from drengine.app.command_needs import CommandSecrets
+from drengine.app.command_supervisor import MAX_OUTPUT, Job
 from drengine.app.home import LabVariables
-from drengine.azure.proxy import without_proxy_password
-from drengine.errors import StepFailed
-from drengine.evidence.text import visible
+from drengine.app.reporter import SILENT, Reporter
+from drengine.errors import StepFailed, UnknownOutcome
 from drengine.model.canonical import sha256_hex
-from drengine.model.secret import MASK, Secret
 from drengine.system import try_lock
-
-MAX_OUTPUT: Final = 64 * 1024
-"""The number of bytes that are kept from the end of each output stream."""
 
 _INHERITED: Final = frozenset(
     {
@@ -45,36 +46,32 @@ _INHERITED: Final = frozenset(
 """Outside a lab a command gets these variables of the operator, and no others."""
 
 _NOT_FROM_LAB: Final = re.compile("PG|DRENGINE_(CRASHES|DATABASE|BROKER|WORKER)")
-_LAST_OUTPUT_SECONDS: Final = 1.0
-
-_SHORTEST_PART: Final = 4
-"""A shorter part of a secret, such as a line with only a brace, would mask ordinary output."""
-
-_SHORTEST_URL_PART: Final = 16
-"""Shorter parts of a URL are usually words or API versions, and not its key."""
-
-_ALSO_ESCAPED: Final = ("[&<>]", "[&<>+'`]")
-"""The characters that the JSON writers of Go and .NET escape, but Python's doesn't."""
-
-_LINE_BREAKS: Final = b"\r\n"
-_HIDDEN: Final = b"\xff"  # never part of UTF-8
+_POLL_SECONDS: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class LocalCommands:
-    """Runs the commands of runbooks as child processes.
+    """Runs the commands of runbooks on this host.
 
     Attributes:
-        folder: has the lock files; a command holds its lock as long as it runs.
+        folder: has a lock file for each command, and the last result of each that changes
+            something.
         lab: the folder of the lab, or None for Azure.
         lab_variables: returns the environment of a command in the lab.
         secrets: the secrets that commands may get; they are masked in the output.
+        reporter: is told of a command that runs without the process that started it.
     """
 
     folder: Path
     lab: Path | None
     lab_variables: LabVariables | None = None
     secrets: CommandSecrets | None = None
+    reporter: Reporter = SILENT
+
+    @property
+    def place(self) -> str:
+        """This host and the folder; only there can a command be found again."""
+        return f"{socket.gethostname()}:{self.folder.resolve()}"
 
     async def run(self, call: CommandCall) -> CommandResult:
         """Run a command; return its exit code and the end of its output, with secrets masked.
@@ -82,10 +79,14 @@ class LocalCommands:
         A non-zero exit code raises no error. After a timeout, the command's process group is
         killed, and the exit code is None.
 
+        A command that changes nothing first waits for an earlier one of the same name, and is ended
+        if this call is cancelled. Any other command continues then.
+
         Raises:
             StepFailed: it could not be started, or a command of the same name is still running;
                 nothing was done.
             DrError: one of its secrets is not available; nothing was done.
+            UnknownOutcome: it changes something, and its supervisor died.
         """
         variables = dict(call.environment)
         if self.secrets:
@@ -93,61 +94,148 @@ class LocalCommands:
             variables |= {
                 name: self.secrets.read(variables[name]).reveal() for name in call.secrets
             }
-        masker = Masker(self.secrets.available() if self.secrets else ())
-        with ExitStack() as stack:
-            try:
-                lock_descriptors = stack.enter_context(self._hold_lock(call.name))
-                # A failure to remove the folder says nothing about the command's result.
-                folder = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
-                empty_folder = stack.enter_context(folder)
-                process = await asyncio.create_subprocess_exec(
-                    *call.arguments,
-                    stdin=asyncio.subprocess.DEVNULL,
-                    stdout=asyncio.subprocess.PIPE,
-                    stderr=asyncio.subprocess.PIPE,
-                    env=self._environment(empty_folder, variables),
-                    cwd=empty_folder,
-                    start_new_session=True,
-                    pass_fds=lock_descriptors,
-                )
-            except (OSError, ValueError) as error:
-                why = error.strerror if isinstance(error, OSError) else str(error)
-                raise StepFailed(
-                    f"the command {call.arguments[0]!r} could not be started: {why}; nothing was"
-                    " done",
-                    hint="Install the program, or name it with its whole path.",
-                ) from None
-            return await _wait_for(process, call, masker)
+        if not call.start_id and self.is_running(call.name):
+            ends_at = asyncio.get_running_loop().time() + call.seconds
+            if not await self.wait_for(call.name, call.seconds):
+                return CommandResult(None, "", "an earlier process started it, and it still runs")
+            call = replace(call, seconds=ends_at - asyncio.get_running_loop().time())
+        try:
+            supervisor, job = self._start_supervisor(call, variables)
+        except (OSError, ValueError) as error:
+            why = error.strerror if isinstance(error, OSError) else str(error)
+            raise _not_started_error(call, why) from None
+        with supervisor:
+            reply = await self._send_job(supervisor, job, call)
+        if reply is None:
+            lost = UnknownOutcome if call.start_id else StepFailed
+            raise lost("the process that supervised the command died, so its exit code is unknown")
+        if "not_started" in reply:
+            raise _not_started_error(call, reply["not_started"])
+        return CommandResult(**reply)
 
     def is_running(self, name: str) -> bool:
         """Return whether the command with this name still runs, according to its lock file."""
-        with suppress(FileNotFoundError), self._lock_path(name).open("rb") as lock:
+        if self._path(name, "json").exists():
+            return False  # it has ended, even if a service that it started has inherited the lock
+        with suppress(FileNotFoundError), self._path(name, "lock").open("rb") as lock:
             return not try_lock(lock.fileno())
         return False
 
-    def _lock_path(self, name: str) -> Path:
-        return self.folder / f"{sha256_hex(name.encode())[:32]}.lock"
+    async def wait_for(self, name: str, seconds: float) -> bool:
+        """Wait up to `seconds` while the command with this name runs; return whether it ended."""
+        if not self.is_running(name):
+            return True
+        self._report(name, "was started earlier and still runs. Waiting for it to end.")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self.is_running(name):  # noqa: ASYNC110 - a lock can only be polled
+                    await asyncio.sleep(_POLL_SECONDS)
+        return not self.is_running(name)
 
-    @contextmanager
-    def _hold_lock(self, name: str) -> Iterator[tuple[int, ...]]:
-        """Lock the name of a command, and yield the descriptors that the command must inherit.
+    def was_started(self, name: str) -> bool:
+        """Return whether a command with this name was ever started here."""
+        return self._path(name, "lock").exists()
 
-        A command without a name has no lock.
+    def stored_result(self, name: str, start_id: str) -> CommandResult | None:
+        """Return the result of that start of a command; None if it isn't stored here."""
+        with suppress(OSError, ValueError, KeyError):
+            stored = json.loads(self._path(name, "json").read_bytes())
+            if stored["start_id"] == start_id:
+                return CommandResult(stored["exit_code"], stored["output"], stored["errors"])
+        return None
+
+    def _path(self, name: str, extension: str) -> Path:
+        return self.folder / f"{sha256_hex(name.encode())[:32]}.{extension}"
+
+    def _start_supervisor(
+        self, call: CommandCall, variables: Mapping[str, str]
+    ) -> tuple[socket.socket, Job]:
+        """Lock a command's name and pass the lock to a new supervisor; return its socket and job.
 
         Raises:
             StepFailed: the same command is still running.
         """
-        if not name:
-            yield ()
-            return
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        lock = os.open(self._lock_path(name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
+        with ExitStack() as always, ExitStack() as on_failure:
+            lock_path = self._path(call.name, "lock")
+            lock = os.open(lock_path, os.O_RDWR | os.O_CREAT, 0o600)
+            always.callback(os.close, lock)
             if not try_lock(lock):
-                raise StepFailed("the same command still runs; it was not started again")
-            yield (lock,)
+                raise StepFailed(
+                    "the same command still runs, or a process that it started; it was not started"
+                    " again",
+                    hint=shell.command(
+                        "Wait, or end the processes that this lists: fuser {}", lock_path
+                    ),
+                )
+            os.ftruncate(lock, 0)
+            result_path = self._path(call.name, "json")
+            result_path.unlink(missing_ok=True)
+            empty_folder = tempfile.mkdtemp()
+            on_failure.callback(shutil.rmtree, empty_folder, ignore_errors=True)
+            secrets = self.secrets.available() if self.secrets else ()
+            job = Job(
+                arguments=list(call.arguments),
+                environment=dict(self._environment(empty_folder, variables)),
+                folder=empty_folder,
+                seconds=call.seconds,
+                grace_seconds=call.grace_seconds,
+                secrets=[secret.reveal() for secret in secrets],
+                lock=lock,
+                start_id=call.start_id,
+                result_path=str(result_path),
+            )
+            our_end, its_end = socket.socketpair()
+            on_failure.enter_context(our_end)
+            always.enter_context(its_end)
+            process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+                shell.module_command("drengine.app.command_supervisor"),
+                stdin=its_end.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+                pass_fds=(lock,),
+            )
+            on_failure.pop_all()
+        # asyncio would kill a child of its own when the loop closes.
+        threading.Thread(target=process.wait, daemon=True).start()
+        our_end.setblocking(False)
+        return our_end, job
+
+    async def _send_job(self, supervisor: socket.socket, job: Job, call: CommandCall) -> Any:
+        """Send a supervisor its job, and return its reply; None if it has died."""
+        loop = asyncio.get_running_loop()
+        # The supervisor has the same limit, but its own start doesn't count there.
+        backstop = loop.call_later(call.seconds + call.grace_seconds, _ask_to_end, supervisor)
+        reply = b""
+        try:
+            await loop.sock_sendall(supervisor, json.dumps(job).encode() + b"\n")
+            while not reply.endswith(b"\n"):
+                chunk = await loop.sock_recv(supervisor, MAX_OUTPUT)
+                if not chunk:
+                    return None
+                reply += chunk
+        except OSError:
+            return None
+        except asyncio.CancelledError:
+            if call.start_id:
+                self._report(call.name, "keeps running. A resume on this machine waits for it.")
+            else:
+                _ask_to_end(supervisor)
+            raise
         finally:
-            os.close(lock)
+            backstop.cancel()
+        return json.loads(reply)
+
+    def _report(self, name: str, news: str) -> None:
+        self.reporter.notice(f"The command of {name} {news} {self._how_to_end(name)}".strip())
+
+    def _how_to_end(self, name: str) -> str:
+        """Return how to end a running command; empty if its lock file has no process group."""
+        with suppress(OSError, ValueError):
+            group = int(self._path(name, "lock").read_bytes())
+            return shell.command("To end it: kill -- {}", f"-{group}")
+        return ""
 
     def _environment(self, empty_folder: str, own: Mapping[str, str]) -> Mapping[str, str]:
         """Return a command's whole environment, given the variables that its step sets.
@@ -170,121 +258,14 @@ class LocalCommands:
         }
 
 
-async def _wait_for(
-    process: asyncio.subprocess.Process, call: CommandCall, masker: Masker
-) -> CommandResult:
-    """Wait until a process exits or times out; return its exit code and the end of its output.
-
-    The exit code is None after a timeout.
-    """
-    buffers = (bytearray(), bytearray())
-    streams = zip((process.stdout, process.stderr), buffers, strict=True)
-    size = MAX_OUTPUT + masker.margin
-    readers = [
-        asyncio.create_task(_read_tail(stream, buffer, size))
-        for stream, buffer in streams
-        if stream
-    ]
-    code: int | None = None
-    try:
-        with suppress(TimeoutError):
-            code = await asyncio.wait_for(process.wait(), call.seconds)
-    finally:
-        if process.returncode is None:  # it timed out, or this process is stopping
-            await _kill_process_group(process, call.grace_seconds)
-        # A process that it left behind may keep the streams open.
-        await asyncio.wait(readers, timeout=_LAST_OUTPUT_SECONDS)
-        for reader in readers:
-            reader.cancel()
-    output, errors = (_decode_output(masker.tail(bytes(buffer), MAX_OUTPUT)) for buffer in buffers)
-    return CommandResult(code, output, errors)
+def _ask_to_end(supervisor: socket.socket) -> None:
+    """Have a supervisor end its command."""
+    with suppress(OSError):  # it has ended already
+        supervisor.send(b"\n")
 
 
-def _decode_output(written: bytes) -> str:
-    """Return a command's output as text for the journal, without the proxy's password."""
-    text = written.decode("utf-8", "replace").replace("\r\n", "\n")
-    return visible(without_proxy_password(text))
-
-
-async def _read_tail(stream: asyncio.StreamReader, buffer: bytearray, size: int) -> None:
-    """Read a stream to its end, keeping only the last `size` bytes in `buffer`."""
-    while chunk := await stream.read(MAX_OUTPUT):
-        buffer += chunk
-        del buffer[:-size]
-
-
-async def _kill_process_group(process: asyncio.subprocess.Process, seconds: float) -> None:
-    """End a process group with SIGTERM and then SIGKILL, waiting up to `seconds` after each."""
-    for signal_number in (signal.SIGTERM, signal.SIGKILL):
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal_number)
-        with suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), seconds)
-
-
-class Masker:
-    """Masks secrets in output, regardless of letter case and line breaks.
-
-    Attributes:
-        margin: the number of extra bytes that callers must keep before a tail, so that a secret
-            is still found if the tail begins in the middle of it.
-    """
-
-    def __init__(self, secrets: Iterable[Secret]) -> None:
-        texts = (part for secret in secrets for part in _with_url_parts(secret.reveal()))
-        forms = (form for text in texts for form in _encoded_forms(text))
-        self._forms = {form.translate(None, _LINE_BREAKS).lower() for form in forms} - {b""}
-        self.margin = 3 * max(map(len, self._forms), default=0)
-
-    def tail(self, written: bytes, size: int) -> bytes:
-        """Return the last `size` bytes of a command's output, with each secret replaced by `MASK`.
-
-        A secret that spans several lines gets a mask on each of them.
-        """
-        # `_HIDDEN` marks the bytes of secrets below, so the output itself must not contain it.
-        masked = bytearray(written.replace(_HIDDEN, b"\xfe"))
-        # Secrets are searched without line breaks; `offsets` leads back to the original bytes.
-        offsets = [offset for offset, byte in enumerate(written) if byte not in _LINE_BREAKS]
-        joined = written.translate(None, _LINE_BREAKS).lower()
-        for form in self._forms:
-            start = joined.find(form)
-            while start >= 0:
-                end = start + len(form)
-                for offset in offsets[start:end]:
-                    masked[offset] = ord(_HIDDEN)
-                start = joined.find(form, end)
-        return re.sub(_HIDDEN + b"+", MASK.encode(), masked[-size:])
-
-
-def _with_url_parts(text: str) -> Iterator[str]:
-    """Yield a secret and, if it is a URL, the parts that clients such as curl print separately."""
-    yield text
-    if url := re.fullmatch(r"\w+://(?:[^/:@]*:([^/@]*)@)?[^/?]*(.*)", text.strip()):
-        password, target = url[1] or "", url[2]
-        parts = [part for part in re.split("[/?&=]", target) if len(part) >= _SHORTEST_URL_PART]
-        parts += [part for part in (password, target) if len(part) >= _SHORTEST_PART]
-        yield from (*parts, *map(unquote, parts))
-
-
-def _encoded_forms(text: str) -> Iterator[bytes]:
-    """Yield a secret and each of its lines as plain text, Base64, JSON and URL encoding."""
-    whole = os.fsencode(text.strip())
-    parts = [line.strip() for line in whole.splitlines()]
-    # Base64 depends on what precedes the secret, as in `user:token`. The characters at both ends
-    # also depend on its neighbors.
-    for shift, start in enumerate((0, 2, 3)):
-        for encode in (base64.b64encode, base64.urlsafe_b64encode):
-            encoded = encode(bytes(shift) + whole)
-            parts += [encoded[start:], encoded[start : (shift + len(whole)) * 4 // 3]]
-    for form in (whole, *(part for part in parts if len(part) >= _SHORTEST_PART)):
-        escaped = json.dumps(os.fsdecode(form))[1:-1]
-        urls = [
-            quote_url(form, safe)
-            for quote_url in (quote, quote_plus)
-            for safe in ("", "/", "!*'()")
-        ]
-        urls += [url.replace("~", "%7E") for url in urls]
-        yield form
-        for characters in _ALSO_ESCAPED:
-            yield re.sub(characters, lambda match: f"\\u{ord(match[0]):04x}", escaped).encode()
-        yield from map(str.encode, (escaped, escaped.replace("/", "\\/"), *urls))
+def _not_started_error(call: CommandCall, why: str | None) -> StepFailed:
+    return StepFailed(
+        f"the command {call.arguments[0]!r} could not be started: {why}; nothing was done",
+        hint="Install the program, or name it with its whole path.",
+    )

@@ -158,6 +158,7 @@ class RunContext:
             commands=env.commands,
             timeout_ms=step.timeout_ms or _DEFAULT_TIMEOUT_MS,
             time_left_ms=lambda: self.time_left_ms().get(step_id),
+            is_in_doubt=step_state.status is StepStatus.IN_DOUBT,
             lost_why=step_state.lost_why,
             marked_evidence=step_state.marked_evidence,
         )

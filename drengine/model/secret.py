@@ -12,6 +12,7 @@ from hashlib import sha256
 from typing import NoReturn
 
 MASK = "•••"
+NOT_KEPT = "(not kept: it looks like a secret)"
 SECRET_SCHEMES = ("env", "file", "fd", "prompt", "mint")
 USER_DELEGATION = "mint:user-delegation"
 """A SAS for the backup container, created with the operator's own sign-in when it is needed."""

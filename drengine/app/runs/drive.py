@@ -242,6 +242,7 @@ def drive(
                         waits_for_people=wait,
                         copies_to=copies_to,
                         copied=partial(_wait_for_copies, run_kit, copier),
+                        reporter=reporter,
                     )
                     env = create_or_reserve(
                         home, env, sign_in, start, reporter, may_create=not is_resume

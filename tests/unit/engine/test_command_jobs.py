@@ -16,14 +16,16 @@ from support.two_step_run import RUN, WHERE, Small, told
 from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.command_needs import CommandSecrets, command_findings
+from drengine.app.command_supervisor import MAX_OUTPUT, Masker
 from drengine.app.connect import check_secrets
 from drengine.app.decisions.prose.wording import CONTEXT, describe
 from drengine.app.library import Library
-from drengine.app.local_commands import MAX_OUTPUT, LocalCommands, Masker
+from drengine.app.local_commands import LocalCommands
 from drengine.app.secrets import SecretResolver
 from drengine.app.status.next_commands import next_commands
 from drengine.app.status.notices import stuck_steps
 from drengine.app.status.view import RunView
+from drengine.engine.context import RunContext
 from drengine.engine.create_run import create_run
 from drengine.engine.driver import drive
 from drengine.errors import GuardError, InputError, RunbookError, StoreFailed, Waiting
@@ -89,6 +91,7 @@ class Job(Small):
     codes: dict[str, list[Any]] = field(default_factory=dict)
     calls: list[str] = field(default_factory=list)
     has_orphan: bool = False
+    place: str = "here"
 
     async def run(self, call: CommandCall) -> CommandResult:
         self.calls.append(call.arguments[0])
@@ -100,8 +103,16 @@ class Job(Small):
             self.clock.at_ms += int(1000 * (call.seconds + 2 * call.grace_seconds))
         return CommandResult(code, "", "answers 503")
 
-    def is_running(self, _name: str) -> bool:
-        return self.has_orphan
+    async def wait_for(self, _name: str, seconds: float) -> bool:
+        if self.has_orphan:
+            self.clock.at_ms += int(1000 * max(seconds, 0))
+        return not self.has_orphan
+
+    def was_started(self, _name: str) -> bool:
+        return "run" in self.calls
+
+    def stored_result(self, _name: str, _start_id: str) -> None:
+        return None
 
     def drive(self):
         real = self.folder and LocalCommands(self.folder, None, None, secrets_of(self.plan))
@@ -143,6 +154,17 @@ def test_a_command_gets_its_secret_after_a_resume_and_the_journal_does_not(shell
     assert job.to_end().steps["change"].outputs["output"] == f"id=7\n{MASK}"
     assert (tmp_path / "got").read_text() == VALUE
     assert b"made/up" not in b"".join(job.store.lines(RUN))
+
+
+@pytest.mark.parametrize(
+    ("script", "secret"),
+    [('echo "$TOKEN"', b"made/up"), ("printf %s= AccountKey c2VjcmV0 >&2", b"c2VjcmV0")],
+)
+def test_the_stored_result_of_a_command_has_no_secret(shell, tmp_path, script, secret):
+    shell(f"echo id=7; {script}").to_end()
+    (result,) = tmp_path.glob("*.json")
+    assert (b"id=7" in result.read_bytes(), result.stat().st_mode & 0o777) == (True, 0o600)
+    assert secret not in b"".join(path.read_bytes() for path in tmp_path.iterdir())
 
 
 def test_no_output_is_taken_from_a_line_with_a_secret(shell):
@@ -304,6 +326,60 @@ def test_an_optional_command_with_an_unknown_outcome_blocks_no_rollback():
     job = job_of("plain", [1], [], {"id": "ask", "gate": {}}, **OPTIONAL)
     job.drive()
     assert told(job, "rollback", reason="not needed").state.status is RunStatus.ROLLED_BACK
+
+
+def killed_job(kind, checks=(3,)) -> Job:
+    """Return a run whose process died during its command, which leaves no result."""
+    job = job_of(kind, ["kill", 0], checks)
+    with pytest.raises(StoreFailed):
+        job.drive()
+    return job
+
+
+def resolve(job, *, found):
+    return told(job, "resolve", found=found, reason="looked").state.steps["change"]
+
+
+def test_after_a_reboot_the_check_decides_that_a_command_runs_again():
+    job = killed_job("checked", [3, 3, 3, 3, 0])
+    assert (job.to_end().status, job.calls.count("run")) == (RunStatus.FINISHED, 2)
+
+
+def test_on_another_host_a_command_starts_again_only_after_a_person_has_said_so():
+    job = killed_job("checked")
+    job.place = "there"
+    step = job.to_end().steps["change"]
+    assert (step.status, job.calls.count("run")) == (S.UNKNOWN, 1)
+    assert "started on here, and may still be running" in step.error["message"]
+    resolve(job, found=False)
+    assert job.calls.count("run") == 2
+
+
+def test_on_another_host_a_check_that_holds_is_enough():
+    job = killed_job("checked", [3, 0])
+    job.place = "there"
+    assert (job.to_end().status, job.calls.count("run")) == (RunStatus.FINISHED, 1)
+
+
+@pytest.mark.parametrize(("has_lock_file", "status"), [(True, S.SUCCEEDED), (False, S.UNKNOWN)])
+def test_the_lock_file_shows_where_an_earlier_release_started_a_command(
+    monkeypatch, has_lock_file, status
+):
+    job = killed_job("checked", [3, 3, 3, 3, 0])
+    step_context = RunContext.step_context
+    monkeypatch.setattr(
+        RunContext, "step_context", lambda *given: replace(step_context(*given), before={})
+    )
+    job.was_started = lambda _name: has_lock_file
+    assert job.to_end().steps["change"].status is status
+
+
+@pytest.mark.parametrize("found", [False, True])
+def test_resolve_neither_restarts_nor_passes_a_command_that_still_runs(found):
+    job = killed_job("plain")
+    job.has_orphan = True
+    assert job.to_end().steps["change"].status is S.UNKNOWN
+    assert (resolve(job, found=found).status, job.calls) == (S.FAILED, ["run"])
 
 
 def test_a_person_cannot_skip_an_unknown_outcome():

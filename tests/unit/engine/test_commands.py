@@ -5,22 +5,28 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import subprocess
+import signal
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support import launcher
 from support.two_step_run import RUN, Small, told
 
 from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.app.local_commands import MAX_OUTPUT, LocalCommands
+from drengine.app import local_commands
+from drengine.app.command_supervisor import MAX_OUTPUT
+from drengine.app.local_commands import LocalCommands
 from drengine.cli.runs.foreground import lab_variables
-from drengine.errors import StepFailed, StoreFailed
+from drengine.errors import StepFailed, StoreFailed, UnknownOutcome
 from drengine.lab import commands
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
@@ -39,7 +45,7 @@ class Dying(LocalCommands):
 
     async def run(self, call: CommandCall) -> CommandResult:
         ended = await LocalCommands.run(self, call)
-        if call.name:
+        if call.start_id:
             raise StoreFailed("the process dies here")
         return ended
 
@@ -97,20 +103,44 @@ def test_a_command_whose_check_holds_is_not_run(commanding, file):
     assert (step.status, step.sends, file.read_text()) == (S.SUCCEEDED, 0, "there")
 
 
-def test_after_a_crash_the_check_decides_and_nothing_is_run_twice(commanding, file):
-    look = [*PYTHON, LOOK, str(file)]
-    small = commanding(Dying, run=[*PYTHON, SWITCH, str(file)], check=look)
+def crash(small: Commanding, *, keeps_result: bool = True) -> None:
+    """Drive a run until its process is lost, and prepare the next process."""
     with pytest.raises(StoreFailed):
         small.drive()
     small.commands = LocalCommands(small.commands.folder, None)
+    if not keeps_result:
+        (result,) = small.commands.folder.glob("*.json")
+        result.unlink()
+
+
+@pytest.mark.parametrize("has_check", [False, True])
+def test_after_a_crash_the_stored_result_gives_the_outputs(commanding, file, has_check):
+    check = {"check": [*PYTHON, LOOK, str(file)]} if has_check else {}
+    small = commanding(Dying, run=[*PYTHON, SWITCH, str(file)], outputs=["record"], **check)
+    crash(small)
+    step = small.step
+    assert (step.status, step.outputs["record"], file.read_text()) == (S.SUCCEEDED, "a-1", "x")
+
+
+def test_after_a_crash_a_person_sees_how_the_command_failed_and_keeps_its_outputs(commanding):
+    small = commanding(Dying, run=["sh", "-c", "echo record=a-1; exit 7"], outputs=["record"])
+    crash(small)
+    step = small.step
+    assert (step.status, "exit code 7" in step.error["message"]) == (S.UNKNOWN, True)
+    step = told(small, "resolve", found=True, reason="looked").state.steps["change"]
+    assert (step.status, step.outputs["record"]) == (S.SUCCEEDED, "a-1")
+
+
+def test_after_a_crash_the_check_decides_and_nothing_is_run_twice(commanding, file):
+    look = [*PYTHON, LOOK, str(file)]
+    small = commanding(Dying, run=[*PYTHON, SWITCH, str(file)], check=look)
+    crash(small, keeps_result=False)
     assert (small.step.status, file.read_text()) == (S.SUCCEEDED, "x")
 
 
 def test_after_a_crash_without_a_check_a_person_decides(commanding, file):
     small = commanding(Dying, run=[*PYTHON, SWITCH, str(file)])
-    with pytest.raises(StoreFailed):
-        small.drive()
-    small.commands = LocalCommands(small.commands.folder, None)
+    crash(small, keeps_result=False)
     assert (small.step.status, file.read_text()) == (S.UNKNOWN, "x")
     seq = small.drive().state.steps["change"].unknown_seq
     absent = told(small, "resolve", outcome="absent", found=False, reason="looked", seq=seq)
@@ -151,7 +181,8 @@ def test_a_program_that_is_not_there_fails_the_step_and_is_tried_again(commandin
 
 
 def call(*arguments: str, name: str = "", seconds: float = 20, **environment: str) -> CommandCall:
-    return CommandCall(name, (*PYTHON, *arguments), environment, seconds)
+    """Return a call of Python; with a name, it counts as changing something."""
+    return CommandCall(name, (*PYTHON, *arguments), environment, seconds, start_id=name)
 
 
 @pytest.fixture
@@ -208,7 +239,7 @@ def test_a_command_that_takes_too_long_is_ended_with_everything_it_started(local
             await asyncio.sleep(0.01)
         loop = asyncio.get_running_loop()
         real_time = loop.time
-        loop.time = lambda: real_time() + 3600
+        loop.time = lambda: real_time() + 7200
         return await running
 
     started = local.folder.with_name("started")
@@ -234,40 +265,101 @@ from pathlib import Path
 from drengine.actions.action import CommandCall
 from drengine.app.local_commands import LocalCommands
 
-text = "import sys; open(sys.argv[1]).read()"
-call = CommandCall("lost", (sys.executable, "-c", text, sys.argv[2]), {}, 600)
+call = CommandCall("lost", tuple(sys.argv[3:]), {}, 600, start_id=sys.argv[2])
 asyncio.run(LocalCommands(Path(sys.argv[1]), None).run(call))
 """
 
+# It waits until the test closes the pipe, and then prints more than a pipe holds.
+PRINTS_LATER = (
+    'echo $PPID > "$0.parent"; cat "$0"; printf %0200000d 0; echo id=7 >&2; touch "$0.done"'
+)
 
-def test_a_command_that_outlives_its_process_is_known_to_run(local, tmp_path):
-    pipe = tmp_path / "pipe"
-    os.mkfifo(pipe)
-    process = subprocess.Popen([*PYTHON, LOST, str(local.folder), str(pipe)])
-    with pipe.open("w"):  # opens when the command has started, which ends when this is closed
+
+@pytest.fixture
+def pipe(tmp_path) -> Path:
+    """Return a pipe that opens when `PRINTS_LATER` has started."""
+    os.mkfifo(tmp_path / "pipe")
+    return tmp_path / "pipe"
+
+
+def prints_later(pipe: Path, start_id: str = "1") -> CommandCall:
+    return CommandCall("lost", ("sh", "-c", PRINTS_LATER, str(pipe)), {}, 600, start_id=start_id)
+
+
+@contextmanager
+def engine_killed(local: LocalCommands, pipe: Path, start_id: str) -> Iterator[None]:
+    """Kill a process during its command; the command continues after the block."""
+    arguments = prints_later(pipe).arguments
+    process = launcher.Command(launcher.code_command(LOST, local.folder, start_id, *arguments))
+    with pipe.open("w"):
         process.kill()
         process.wait()
-        assert local.is_running("lost")
-    while local.is_running("lost"):
-        time.sleep(0.02)
+        yield
 
 
-def test_the_same_command_is_not_started_beside_itself(local):
-    async def twice() -> None:
-        first = asyncio.create_task(
-            local.run(call("import time; time.sleep(600)", name=RUN, seconds=600))
-        )
-        while not local.is_running(RUN):
-            await asyncio.sleep(0.01)
-        try:
-            await local.run(call("print()", name=RUN))
-        finally:
-            first.cancel()
-            await asyncio.wait([first])
+def test_a_command_that_prints_outlives_its_process_and_leaves_its_result(local, pipe):
+    with engine_killed(local, pipe, "1"):
+        assert not asyncio.run(local.wait_for("lost", 0))
+        with pytest.raises(StepFailed, match="still runs"):
+            asyncio.run(local.run(prints_later(pipe, "2")))
+    assert asyncio.run(local.wait_for("lost", 600))
+    assert local.stored_result("lost", "1") == CommandResult(0, "0" * MAX_OUTPUT, "id=7\n")
+    assert local.stored_result("lost", "2") is None
 
-    with pytest.raises(StepFailed, match="still runs"):
-        asyncio.run(twice())
-    assert not local.is_running(RUN)
+
+def test_a_read_only_command_waits_for_the_one_that_outlived_its_process(local, pipe):
+    again = CommandCall("lost", ("ls", f"{pipe}.done"), {}, 600)
+    with engine_killed(local, pipe, ""):
+        assert asyncio.run(local.run(replace(again, seconds=0))).exit_code is None
+    assert asyncio.run(local.run(again)).exit_code == 0
+    assert not list(local.folder.glob("*.json"))
+
+
+def test_a_command_can_print_after_its_supervisor_was_killed(local, pipe):
+    async def kill_supervisor() -> None:
+        running = asyncio.create_task(local.run(prints_later(pipe)))
+        with await asyncio.to_thread(pipe.open, "w"):
+            while not any(path.read_text() for path in local.folder.glob("*.lock")):
+                await asyncio.sleep(0.01)
+            os.kill(int(pipe.with_suffix(".parent").read_text()), signal.SIGKILL)
+            with pytest.raises(UnknownOutcome):
+                await running
+            assert local.is_running("lost")
+        assert await local.wait_for("lost", 600)
+
+    asyncio.run(kill_supervisor())
+    assert (pipe.with_suffix(".done").exists(), local.stored_result("lost", "1")) == (True, None)
+
+
+@pytest.mark.parametrize(("start_id", "goes_on"), [("1", True), ("", False)])
+def test_a_stop_ends_only_a_command_that_changes_nothing(local, pipe, start_id, goes_on):
+    async def stop() -> None:
+        running = asyncio.create_task(reporting.run(prints_later(pipe, start_id)))
+        with await asyncio.to_thread(pipe.open, "w"):
+            running.cancel()
+            await asyncio.wait([running])
+            assert await local.wait_for("lost", 0 if goes_on else 600) is not goes_on
+        await local.wait_for("lost", 600)
+
+    notices: list[str] = []
+    reporting = replace(local, reporter=SimpleNamespace(notice=notices.append))
+    asyncio.run(stop())
+    assert (pipe.with_suffix(".done").exists(), bool(notices)) == (goes_on, goes_on)
+
+
+def test_the_time_limit_holds_without_the_process_that_started_the_command(local, monkeypatch):
+    monkeypatch.setattr(local_commands, "_ask_to_end", lambda _: None)
+    ended = asyncio.run(local.run(CommandCall("slow", ("sleep", "600"), {}, 0, start_id="1")))
+    assert ended == local.stored_result("slow", "1") == CommandResult(None, "", "")
+
+
+def test_a_service_that_a_command_started_can_print_and_does_not_count_as_the_command(local, pipe):
+    arguments = ("sh", "-c", f"({PRINTS_LATER}) &", str(pipe))
+    assert asyncio.run(local.run(replace(prints_later(pipe), arguments=arguments))).exit_code == 0
+    assert not local.is_running("lost")
+    pipe.open("w").close()
+    while not pipe.with_suffix(".done").exists():
+        time.sleep(0.01)
 
 
 def test_a_rollback_says_that_what_a_command_did_stays(commanding, file):
