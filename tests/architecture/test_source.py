@@ -65,8 +65,8 @@ def test_app_neither_prints_nor_exits_nor_handles_signals(modules):
         for file, module in modules.items()
         if file.startswith("app/") and any(map(uses_terminal, module.nodes))
     }
-    # The sender of notifications is a program of its own, which answers on its standard output.
-    assert files == {"app/notify/send.py"}
+    # The sender of notifications and the supervisor of a command are programs of their own.
+    assert files == {"app/notify/send.py", "app/command_supervisor.py"}
 
 
 # No code decides by the name of a runbook, action or step; see shipped_names.py.
