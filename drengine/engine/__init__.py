@@ -18,8 +18,8 @@ Where an approval is checked:
 
 - when it arrives: `inbox.check_signature` checks its signature (`trust/check_approval`), and
   `core/signals.judge` its role and whether it is for the gate's current request;
-- before each request that depends on it: `context.drifted_gate` checks that it has not expired
-  and that the approved facts are unchanged.
+- before each request: `core/gates` says which gates guard the step, and `check_gates` checks that
+  their approvals are still valid and that the approved facts are unchanged.
 
 `core/` is pure; `core/lifecycle` defines the statuses of a step and of a run.
 

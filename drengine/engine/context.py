@@ -1,8 +1,5 @@
 """Hold the state and services of one active run, and read the facts of its steps and gates.
 
-The facts that people approved are read again before each request that depends on them. If they
-changed, the approval is void and the gate asks again.
-
 `RunContext` also decides when a step may reuse recent responses instead of reading them again;
 docs/design.md lists these cases under "Access to Azure".
 """
@@ -17,19 +14,13 @@ from typing import Any, Final
 from drengine.actions.action import StepContext
 from drengine.actions.cached_reads import CachedReads
 from drengine.engine.chain import Chain
+from drengine.engine.core.gates import RunStep, first_invalid_gate, guarding_gates
 from drengine.engine.core.optional_commands import time_allowed_ms
 from drengine.engine.core.retry import error_body, new_role_patience, waited_ms
-from drengine.engine.core.scope import (
-    InvalidGate,
-    directly_needed_gates,
-    expression_scope,
-    first_invalid_gate,
-    why_not_sending,
-)
+from drengine.engine.core.scope import expression_scope, why_not_sending
 from drengine.engine.environment import Environment
 from drengine.engine.rule_checks import check_rules, planned_actions, read_facts
 from drengine.errors import DrError, JournalError
-from drengine.model.canonical import sha256_hex
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Exchange
 from drengine.model.findings import Findings
@@ -37,8 +28,8 @@ from drengine.model.ids import root_of
 from drengine.model.known import SignedEstate
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType, with_excerpts
-from drengine.model.run import GateState, RunState, StepState, StepStatus
+from drengine.model.records import RecordType
+from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.runbook.graph import upstream
 from drengine.runbook.step_values import step_values
@@ -109,6 +100,11 @@ class RunContext:
     def step(self, step_id: str) -> tuple[Step, StepState]:
         """Return a step of the runbook and its current state."""
         return self.runbook.step(step_id), self.chain.state.steps[step_id]
+
+    def lineage(self, step_id: str) -> tuple[RunStep, ...]:
+        """Return a step, followed by the step that runs it in each parent run."""
+        place = RunStep(self.runbook, self.chain.state, self.runbook.step(step_id))
+        return (place,) if self.parent is None else (place, *self.parent.lineage())
 
     def step_context(self, step_id: str) -> StepContext:
         """Return the context that this step's action, observers and rules are given.
@@ -396,9 +392,7 @@ class RunContext:
 class ParentStep:
     """The step of a parent run that drives a child run.
 
-    A pause, a cancel or a rollback of the parent applies to a child as soon as it is recorded. The
-    gates before a fan-out apply to every request of its children, like the gates before a single
-    step.
+    A pause, a cancel or a rollback of the parent applies to a child as soon as it is recorded.
 
     Attributes:
         active_run: the parent run.
@@ -434,6 +428,10 @@ class ParentStep:
         self.active_run.chain.check_lease()
         self.active_run.read_inbox()
 
+    def lineage(self) -> tuple[RunStep, ...]:
+        """Return this step, followed by the step that runs it in each run above."""
+        return self.active_run.lineage(self.step)
+
     def is_stopped(self) -> bool:
         """Whether a parent is paused or over: then not even an undo is sent."""
         return is_paused_or_over(self.active_run)
@@ -442,34 +440,15 @@ class ParentStep:
         """Return why the child may not send now; empty if it may.
 
         It may not if a parent is paused, rolling back or over, or if the journal shows that a gate
-        before the parent's step is no longer approved.
+        which the parent's step needs directly is no longer approved.
         """
-        active_run = self.active_run
-        state = active_run.chain.state
-        if why := why_not_sending(state):
-            return f"run {state.run} is {why}"
-        step = active_run.runbook.step(self.step)
-        invalid_gate = first_invalid_gate(
-            step, active_run.runbook, state, active_run.env.clock.now_ms()
-        )
-        if invalid_gate is not None:
-            return f"{state.run}: {invalid_gate.why}"
-        if active_run.parent is not None:
-            return active_run.parent.why_halted()
-        return ""
-
-    async def recheck_gates(self, reads: CachedReads) -> str:
-        """Read the facts of the parents' gates again, and void the first gate that is invalid.
-
-        Return why that gate is invalid; empty if all gates are valid.
-        """
-        active_run = self.active_run
-        invalid_gate = await drifted_gate(active_run, active_run.runbook.step(self.step), reads)
-        if invalid_gate is not None:
-            void_gate(active_run, invalid_gate)
-            return f"{active_run.chain.run}: {invalid_gate.why}"
-        if active_run.parent is not None:
-            return await active_run.parent.recheck_gates(reads)
+        lineage = self.lineage()
+        for place in lineage:
+            if why := why_not_sending(place.state):
+                return f"run {place.state.run} is {why}"
+        direct_gates = [gate for gate in guarding_gates(lineage) if gate.is_direct]
+        if invalid_gate := first_invalid_gate(direct_gates, self.active_run.env.clock.now_ms()):
+            return f"{invalid_gate.run}: {invalid_gate.why}"
         return ""
 
     def reuse_reads(self, child: RunContext, read_back: ReadBack) -> None:
@@ -518,7 +497,7 @@ def read_inboxes(active_run: RunContext) -> None:
     active_run.read_inbox()
 
 
-# Facts, rules and gates
+# Facts and rules
 
 
 async def read_step_facts(
@@ -546,62 +525,6 @@ def _context_with_reads(
     return replace(
         active_run.step_context(step_id), cloud=reads or CachedReads(active_run.env.cloud)
     )
-
-
-async def drifted_gate(
-    active_run: RunContext, step: Step, reads: CachedReads
-) -> InvalidGate | None:
-    """Return the first gate before a step whose approval is no longer valid; None if all are valid.
-
-    This checks the journal first, for an approval that is missing, expired or signed with a revoked
-    key. It then reads the approved facts again, and compares them. It records nothing, and an error
-    of a read is raised.
-    """
-    state = active_run.chain.state
-    invalid_gate = first_invalid_gate(
-        step, active_run.runbook, state, active_run.env.clock.now_ms()
-    )
-    if invalid_gate is not None:
-        return invalid_gate
-    for gate_step in directly_needed_gates(step, active_run.runbook):
-        approved = state.steps[gate_step.id].gate
-        if gate_step.gate is None or approved is None:
-            continue
-        facts = await read_step_facts(active_run, gate_step.id, gate_step.gate.facts, reads)
-        if _changed_facts(approved, facts):
-            # The cached responses may be older than the approval, so read without them.
-            facts = await read_step_facts(active_run, gate_step.id, gate_step.gate.facts)
-        if active_run.chain.state.steps[gate_step.id].gate != approved:
-            why = f"{gate_step.id} was decided again in the meantime"
-            return InvalidGate(gate_step.id, why, was_decided_again=True)
-        if changed := _changed_facts(approved, facts):
-            return InvalidGate(gate_step.id, f"changed since the approval: {', '.join(changed)}")
-    return None
-
-
-def _changed_facts(approved: GateState, facts: Mapping[str, Any]) -> list[str]:
-    """Return the names of the facts that differ from what people approved.
-
-    A gate's request stores a long list as an excerpt with its digest, or in full if an earlier
-    release recorded it. Either form counts as unchanged.
-    """
-    return [
-        name
-        for name, fact in facts.items()
-        if approved.facts.get(name) not in (fact, with_excerpts(fact, sha256_hex))
-    ]
-
-
-def void_gate(active_run: RunContext, invalid_gate: InvalidGate) -> None:
-    """Record that a gate's approval is void, so that the gate asks again.
-
-    Nothing is recorded if the gate is not approved now, or was decided again during the check.
-    """
-    is_approved = active_run.chain.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED
-    if is_approved and not invalid_gate.was_decided_again:
-        record_step(
-            active_run, RecordType.GATE_VOIDED, invalid_gate.gate, {"why": invalid_gate.why}
-        )
 
 
 # Records

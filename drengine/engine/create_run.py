@@ -117,6 +117,8 @@ def create_run(
         "initiator": initiator,
         "tool": cast("ToolFacts", dict(tool)),
     }
+    if any(step.gate for step in runbook.steps):
+        body["needs"] = {step.id: list(step.needs) for step in runbook.steps}
     clean_up_steps = {step.id: step.action for step in runbook.steps if step.clean_up}
     if clean_up_steps:
         body["clean_up"] = clean_up_steps

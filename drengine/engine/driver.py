@@ -158,6 +158,7 @@ class _Driver:
             for name, child in step_state.children.items()
             if not child.status.is_over and _has_stopped_with_failure(env, child.run)
         )
+        self._passed_gates: set[str] = set()
         self._wake_at_ms: int | None = None
         self._idle_polls = 0
         self._grace_ends = 0.0
@@ -185,7 +186,7 @@ class _Driver:
             decision = self._decide()
             self._wake_at_ms = decision.wake_at_ms
 
-            if decision.stop_reason is StopReason.WAITING and self._env.waits_for_people:
+            if decision.stop_reason is StopReason.WAITING and self._waits_in_process():
                 self._record_waiting(decision)
                 if not self._stop.is_set():
                     await self._wait_for_people()
@@ -212,8 +213,8 @@ class _Driver:
     def _read_inbox(self) -> None:
         """Record the signals in this run's inbox, and start a rollback if the parent has one.
 
-        After a rollback request, an approval or the end of a pause, child runs that had stopped in
-        this process (`_parked`) may be started again.
+        After a rollback request or the end of a pause, or when a gate of this run or a parent has
+        passed, child runs that had stopped in this process (`_parked`) may be started again.
         """
         parent = self._parent
         parent_rolls_back = parent is not None and parent.rolls_back
@@ -228,13 +229,26 @@ class _Driver:
             )
         if RecordType.RUN_ROLLBACK in recorded_types:
             self._parked.clear()  # the children that have stopped must roll back, too
-        if RecordType.GATE_APPROVED in recorded_types or RecordType.RUN_CONTINUED in recorded_types:
-            # A child that stopped for this run's gate or pause may continue now.
+        passed_gates = self._find_passed_gates()
+        has_new_approval = not passed_gates <= self._passed_gates
+        self._passed_gates = passed_gates
+        if has_new_approval or RecordType.RUN_CONTINUED in recorded_types:
+            # A child that stopped for a gate or a pause may continue now.
             self._parked = {
                 key: stop_reason
                 for key, stop_reason in self._parked.items()
                 if stop_reason not in (StopReason.WAITING, StopReason.PAUSED)
             }
+
+    def _find_passed_gates(self) -> set[str]:
+        """Return the hashes of the requests of the passed gates, in this run and its parents."""
+        parents = () if self._parent is None else self._parent.lineage()
+        return {
+            step_state.gate.sha256
+            for state in (self._chain.state, *(parent.state for parent in parents))
+            for step_state in state.steps.values()
+            if step_state.gate is not None and step_state.status is StepStatus.SUCCEEDED
+        }
 
     def _decide(self) -> Decision:
         """Return what to do next, from the run's state and what only this process knows."""
@@ -247,6 +261,7 @@ class _Driver:
             denied=self._denied,
             failed_before=self._failed_before,
             stopping=self._stop.is_set(),
+            parents=() if self._parent is None else self._parent.lineage(),
             halted="" if self._parent is None else self._parent.why_halted(),
             parent_stopped=self._parent is not None and self._parent.is_stopped(),
             time_left_ms=active_run.time_left_ms(),
@@ -384,6 +399,17 @@ class _Driver:
         return self._parent is None or self._parent.only_waits()
 
     # Waiting
+
+    def _waits_in_process(self) -> bool:
+        """Whether a run that waits for people keeps polling its inbox, instead of stopping.
+
+        A child that waits only for a parent's gate stops, so that the parent can show that it is
+        waiting, or stop after a rejection.
+        """
+        if not self._env.waits_for_people:
+            return False
+        steps = self._chain.state.steps.values()
+        return self._parent is None or any(step_state.status.is_waiting for step_state in steps)
 
     def _record_waiting(self, decision: Decision) -> None:
         """Record that the run waits for people, unless it already has that status."""

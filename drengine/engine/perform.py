@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from drengine.actions.action import CommandFailed, Kept, Verified
 from drengine.actions.cached_reads import CachedReads
+from drengine.engine.check_gates import drifted_gate, void_gate
 from drengine.engine.context import (
     ReadBack,
     RunContext,
-    drifted_gate,
     evaluate_rules,
     failure_body,
     is_paused_or_over,
@@ -22,8 +22,8 @@ from drengine.engine.context import (
     read_inboxes,
     record_failure,
     record_step,
-    void_gate,
 )
+from drengine.engine.core.gates import first_invalid_gate, guarding_gates
 from drengine.engine.core.retry import (
     TRANSIENT_CODES,
     UNREACHABLE_MS,
@@ -45,7 +45,7 @@ from drengine.errors import (
     UnknownOutcome,
 )
 from drengine.model.canonical import JsonObject, digest
-from drengine.model.catalogue import ActionSpec
+from drengine.model.catalogue import READ_COMMAND, ActionSpec
 from drengine.model.cloud import Exchange, Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, all_hold
 from drengine.model.ids import RunId
@@ -94,9 +94,11 @@ async def run_read_action(active_run: RunContext, step_id: str) -> None:
     """Run an action that only reads, and record its outputs. It needs no intent.
 
     An error is recorded as a failure of the step. A failed command counts as transient, so the
-    step's retry policy applies.
+    step's retry policy applies. A command is held like a request if one of its gates is void.
     """
     step, _ = active_run.step(step_id)
+    if step.action == READ_COMMAND and _hold_if_gate_is_void(active_run, step_id):
+        return
     action = active_run.env.registry.actions[step.action]
     with active_run.env.collect() as exchanges:
         try:
@@ -113,6 +115,19 @@ async def run_read_action(active_run: RunContext, step_id: str) -> None:
     if isinstance(outputs, Operation):
         raise TypeError(f"{step.action} only reads, yet it started an operation")
     record_step(active_run, RecordType.ANSWER_DONE, step_id, {"outputs": outputs}, exchanges)
+
+
+def _hold_if_gate_is_void(active_run: RunContext, step_id: str) -> bool:
+    """Hold a step if one of its gates hasn't passed or has a revoked signer; return whether so."""
+    read_inboxes(active_run)
+    invalid_gate = first_invalid_gate(guarding_gates(active_run.lineage(step_id)), now_ms=None)
+    if invalid_gate is None:
+        return False
+    if is_still_cleared(active_run, step_id):
+        why = invalid_gate.why_for(active_run.chain.run)
+        record_step(active_run, RecordType.STEP_HELD, step_id, {"why": why})
+    void_gate(active_run, invalid_gate)
+    return True
 
 
 async def fan_out(active_run: RunContext, step_id: str) -> None:

@@ -28,15 +28,19 @@ from drengine.actions.action import (
 )
 from drengine.actions.cached_reads import CachedReads
 from drengine.actions.lookup.target import has_changed_host
+from drengine.engine.check_gates import (
+    checked_gates,
+    drifted_gate,
+    invalid_gate_in_journal,
+    void_gate,
+)
 from drengine.engine.context import (
     REUSE_READS_MS,
     RunContext,
-    drifted_gate,
     failure_body,
     read_inboxes,
     record_failure,
     record_step,
-    void_gate,
 )
 from drengine.engine.core.retry import (
     FIRST_CHECK_MS,
@@ -46,7 +50,7 @@ from drengine.engine.core.retry import (
     resolve_hint,
     resume_hint,
 )
-from drengine.engine.core.scope import first_invalid_gate, why_not_sending
+from drengine.engine.core.scope import why_not_sending
 from drengine.engine.hosts import (
     NOT_DELIVERED_HERE,
     PendingSend,
@@ -154,6 +158,8 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
     }
     if before:
         intent["before"] = dict(before)
+    if gates := checked_gates(active_run, step):
+        intent |= gates.to_json()
     record_step(active_run, RecordType.INTENT, step_id, intent, exchanges)
     if not await copy_intent(active_run, step_id, RecordType.ANSWER_REFUSED):
         return
@@ -417,12 +423,10 @@ async def _check_gates_and_holder(
     invalid_gate = await drifted_gate(active_run, step, reads)
     if invalid_gate is not None:
         void_gate(active_run, invalid_gate)
-        return RequestDelay(invalid_gate.why, not_before_ms=0)
+        return RequestDelay(invalid_gate.why_for(active_run.chain.run), not_before_ms=0)
 
     root = active_run.chain
     if active_run.parent is not None:
-        if why := await active_run.parent.recheck_gates(reads):
-            return RequestDelay(why, not_before_ms=0)
         root = active_run.parent.root
 
     # The holder tag is read last, because another host may have continued the run while the gates'
@@ -473,14 +477,14 @@ def why_blocked(active_run: RunContext, step: Step) -> str:
         return "this process is asked to end"
     if why := why_not_sending(state, cleans_up=step.clean_up):
         return f"the run is {why}"
-    invalid_gate = first_invalid_gate(
-        step, active_run.runbook, state, active_run.env.clock.now_ms()
-    )
-    if invalid_gate is not None:
-        return invalid_gate.why
-    if active_run.parent is not None:
-        return active_run.parent.why_halted()
-    return ""
+    if invalid_gate := invalid_gate_in_journal(active_run, step):
+        return invalid_gate.why_for(state.run)
+    parent = active_run.parent
+    if parent is None:
+        return ""
+    if step.clean_up and not parent.is_stopped():
+        return ""  # neither a parent's rollback nor its gates stop a clean-up
+    return parent.why_halted()
 
 
 # A request that failed

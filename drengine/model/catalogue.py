@@ -45,6 +45,14 @@ class Repeat(StrEnum):
     NEVER = "never"  # repeating it destroys data: after a lost response, a person decides
 
 
+class RequestKind(StrEnum):
+    """How recent the approval of a request must be; `engine/core/gates` has the rules."""
+
+    ORDINARY = "ordinary"
+    SWITCH = "switch"  # it switches a consumer; the request of an irreversible step counts as one
+    PROTECTIVE = "protective"  # it takes a backup, or gives a consumer its key back
+
+
 ParameterType = Literal[
     "string", "bool", "int", "duration", "string_list", "list", "object", "object_list"
 ]
@@ -70,6 +78,15 @@ class Parameter:
         if self.type is not None and self.type not in get_args(ParameterType):
             allowed_types = ", ".join(get_args(ParameterType))
             raise ValueError(f"the type of parameter '{self.name}' must be one of {allowed_types}")
+
+
+DEFAULTED: Final = Parameter(
+    "defaulted",
+    "set by the planner: the parameters whose value comes from the default of an input",
+    required=False,
+    type="string_list",
+)
+"""A discovery declares this parameter if it must tell a person's choice from a default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +201,7 @@ class ActionSpec:
         expected_ms, expected_source: the estimated duration, and where the estimate comes from.
         shortest_ms, longest_ms: the range of the durations that were recorded in Azure; None to use
             the estimate. The shortest is 0 if it sends only a few requests, or may need none.
+        request_kind: see `RequestKind`.
         changes_roles: whether it changes role assignments, so that a 403 may be transient.
         alters: for a harmless request, the reads of `ports.Cloud` whose results it may change.
             Its checks may then reuse other results that are a few seconds old. With None,
@@ -236,6 +254,7 @@ class ActionSpec:
     expected_source: str = "planning value"
     shortest_ms: int | None = None
     longest_ms: int | None = None
+    request_kind: RequestKind = RequestKind.ORDINARY
     changes_roles: bool = False
     alters: tuple[str, ...] | None = None
     alters_one: bool = False

@@ -32,6 +32,9 @@ class FirstRecord(_WithRunClass):
         steps: the ids of all steps, in the order of the runbook.
         actions: step id -> action, for the steps that have one. Absent in journals of earlier
             releases, which have the actions only in the plan.
+        needs: step id -> the steps that it needs, for a verifier that can't read YAML. Absent if
+            the runbook has no gate, and in journals of earlier releases, whose approvals expire
+            only for the steps that need their gate directly.
         path: the ids of the steps that lead from the root runbook to this one; empty in a root run.
         item: the item that a child run works on; None in a root run. It has a `name`, and the
             runbook defines its other members.
@@ -60,6 +63,7 @@ class FirstRecord(_WithRunClass):
     objectives: PlannedObjectives
     steps: list[str]
     actions: NotRequired[dict[str, str]]
+    needs: NotRequired[dict[str, list[str]]]
     path: list[str]
     item: JsonObject | None
     parent: RunId | None

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
+from drengine.model.catalogue import RequestKind
 from drengine.model.cloud import Operation
 from drengine.model.first_record import FirstRecord, RecordedOperator
 from drengine.model.ids import RunId
@@ -178,6 +179,32 @@ class GateState:
 
 
 @dataclass(frozen=True, slots=True)
+class CheckedGates:
+    """The gates that were checked before a request, as its intent records them.
+
+    Attributes:
+        seqs: (run, gate) -> the number of that run's last record at the time of the check. Journals
+            of parent and child runs have no other common order.
+    """
+
+    kind: RequestKind
+    seqs: Mapping[tuple[str, str], int]
+
+    def to_json(self) -> JsonObject:
+        """Return the members that the intent gets."""
+        gates = [{"run": run, "step": step, "seq": seq} for (run, step), seq in self.seqs.items()]
+        return {"request_kind": str(self.kind), "gates": gates}
+
+    @staticmethod
+    def of_intent(body: Mapping[str, Any]) -> CheckedGates | None:
+        """Return what an intent records; None if it has no gates, or is from an earlier release."""
+        if "gates" not in body:
+            return None
+        seqs = {(str(gate["run"]), str(gate["step"])): int(gate["seq"]) for gate in body["gates"]}
+        return CheckedGates(RequestKind(body["request_kind"]), seqs)
+
+
+@dataclass(frozen=True, slots=True)
 class ChildState:
     """A child run as its parent's chain records it; `began_ms` is when it first started."""
 
@@ -269,6 +296,7 @@ class StepState:
         refused: how many of those the service refused at once; if all, the step had no effect.
         intent_at_ms: when the last intent was made durable.
         before: what the action read just before that intent.
+        checked_gates: the gates that were checked before that intent.
         effect: what is known about that request. Unless it is `NONE`, a probe that finds nothing
             puts the step in doubt.
         quiet_from_ms: the start of that request's quiet period: the intent, or the last opening of
@@ -287,6 +315,7 @@ class StepState:
         undo_sends: how many undo requests were sent since the undo was last refused.
         marked_by, marked_evidence: who last reported that it was done manually, and the SHA-256 of
             their evidence.
+        is_overridden: whether a person has skipped it, marked it as done, or reported its result.
         unread_until_ms: if the last poll failed, until when polling is retried; else 0.
         last_code: the service's error code of the last failure; kept when the next attempt starts.
         ask, expects: what a delivery asks for, and what it must match.
@@ -312,6 +341,7 @@ class StepState:
     refused: int = 0
     intent_at_ms: int | None = None
     before: JsonObject = field(default_factory=dict)
+    checked_gates: CheckedGates | None = None
     effect: Effect = Effect.NONE
     quiet_from_ms: int = 0
     unknown_seq: int = -1
@@ -338,6 +368,7 @@ class StepState:
     undo_sends: int = 0
     marked_by: str = ""
     marked_evidence: str = ""
+    is_overridden: bool = False
     ask: str = ""
     expects: JsonObject = field(default_factory=dict)
     attested: tuple[tuple[str, str], ...] = ()

@@ -51,7 +51,15 @@ from drengine.model.backup_folders import (
     unlisted_text,
 )
 from drengine.model.canonical import JsonObject, digest
-from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
+from drengine.model.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+    RequestKind,
+)
 from drengine.model.cloud import HsmResource, Operation, OperationStatus
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.lineage import is_restorable, lineage_of
@@ -506,6 +514,7 @@ BACKUP = BackupTarget(
     ActionSpec(
         name="hsm.backup",
         title="Back the target up before the restore",
+        request_kind=RequestKind.PROTECTIVE,
         parameters=(
             Parameter(
                 "only_if_old",

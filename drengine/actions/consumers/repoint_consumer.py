@@ -28,7 +28,7 @@ from drengine.actions.sql.protectors import warn_of_stopped_rotation
 from drengine.errors import AzureError, GuardError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat, RequestKind
 from drengine.model.cloud import Consumer, Operation
 from drengine.model.consumers import (
     SQL_SERVER,
@@ -411,6 +411,7 @@ REPOINT: Final = RepointConsumer(
         name="consumer.repoint",
         title="Have a consumer use the target's key",
         in_production="switches the keys of other services",
+        request_kind=RequestKind.SWITCH,
         parameters=_CONSUMER,
         repeat=Repeat.BY_NAME,
         alters=(),

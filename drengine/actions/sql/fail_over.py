@@ -26,7 +26,14 @@ from drengine.actions.key_use.instances import PRIMARY, as_instance, short_name
 from drengine.actions.sql.protectors import GROUP_INPUT
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat
+from drengine.model.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Parameter,
+    Permissions,
+    Repeat,
+    RequestKind,
+)
 from drengine.model.cloud import FailoverGroup, Operation, OperationState
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
@@ -229,6 +236,7 @@ FAIL_OVER: Final = FailOver(
         name="sqlmi.fail_over",
         title="Fail the group over to a region",
         in_production="fails over failover groups",
+        request_kind=RequestKind.SWITCH,
         parameters=(
             replace(GROUP_INPUT, description="the failover group, as `sqlmi.groups` found it"),
             Parameter("to", "the region that is to have the primary", type="string"),

@@ -34,7 +34,15 @@ from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import READ_ROLES, ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.model.catalogue import (
+    READ_ROLES,
+    ActionSpec,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+    RequestKind,
+)
 from drengine.model.cloud import (
     REPLICATED_MS,
     Operation,
@@ -421,6 +429,7 @@ protector_spec: Final = partial(
     outputs=("key_name",),
     repeat=Repeat.BY_NAME,
     rest="PUT {mi}/encryptionProtector/current",
+    request_kind=RequestKind.SWITCH,
     permissions=Permissions(
         instances=("Microsoft.Sql/managedInstances/encryptionProtector/write",)
     ),

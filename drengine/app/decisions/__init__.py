@@ -9,7 +9,7 @@ An approval is checked in three places:
 2. By the engine, which has the last word: `engine.inbox.check_signature` checks the signature with
    `trust.check_approval.judge` (key, role, request, expiry). `engine.core.signals.judge` checks
    that the gate still asks this request, and whether this person may answer it.
-   Before each request, `engine.context.drifted_gate` checks that the approved facts are unchanged.
+   Before each request, `engine.check_gates` checks that the approved facts are unchanged.
 3. In a sealed bundle: `evidence.bundle.verify_approvals` calls `trust.check_approval.judge` again.
    `check_decisions` in `templates/verify.py` is the same check without drengine.
 

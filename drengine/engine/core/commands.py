@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 
+from drengine.engine.core.gates import RunStep
 from drengine.model.canonical import JsonObject
 from drengine.model.records import RecordType
 
@@ -101,6 +102,7 @@ class DriverSession:
         denied: parked children that failed only because of a missing permission or a resource lock.
         failed_before: children that had failed when this process opened the run; they go last.
         stopping: whether the process was asked to stop.
+        parents: the step that runs this run in each parent run, up to the root.
         halted: why the parent run allows nothing to start; empty if it does allow it.
         parent_stopped: whether a parent run is paused or over, which stops this run, too.
         time_left_ms: what is left of the timeout of each optional command that has begun.
@@ -112,6 +114,7 @@ class DriverSession:
     denied: frozenset[str] = frozenset()
     failed_before: frozenset[str] = frozenset()
     stopping: bool = False
+    parents: tuple[RunStep, ...] = ()
     halted: str = ""
     parent_stopped: bool = False
     time_left_ms: Mapping[str, int] = field(default_factory=dict)

@@ -23,6 +23,14 @@ from drengine.engine.core.commands import (
     StopReason,
     child_key,
 )
+from drengine.engine.core.gates import (
+    RunStep,
+    depends_on_override,
+    first_invalid_gate,
+    guarding_gates,
+    unpassed_gates,
+    why_compromised,
+)
 from drengine.engine.core.optional_commands import abandon_record
 from drengine.engine.core.retry import (
     SERVER_ERROR_MS,
@@ -48,13 +56,12 @@ from drengine.engine.core.scope import (
     evaluate_text,
     expression_scope,
     fan_out_items,
-    first_invalid_gate,
-    why_compromised,
+    request_kind,
     why_not_sending,
 )
 from drengine.errors import DrError, Waiting
 from drengine.model.canonical import Json
-from drengine.model.catalogue import ActionSpec, Repeat
+from drengine.model.catalogue import READ_COMMAND, ActionSpec, Repeat
 from drengine.model.ids import root_of
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType
@@ -114,9 +121,34 @@ class _RunSnapshot:
     @property
     def may_begin(self) -> bool:
         """Whether anything new may start; operations in progress are polled even if not."""
-        if self.session.stopping or self.session.halted:
+        if self.session.stopping or self.halted:
             return False
         return not why_not_sending(self.state, cleans_up=self.cleans_up)
+
+    @property
+    def halted(self) -> str:
+        """Why a parent run allows nothing to start. Only its pause or end stops a clean-up."""
+        if self.cleans_up and not self.session.parent_stopped:
+            return ""
+        return self.session.halted
+
+    def lineage(self, step: Step) -> tuple[RunStep, ...]:
+        """Return a step, followed by the step that runs it in each parent run."""
+        return (RunStep(self.runbook, self.state, step), *self.session.parents)
+
+    def waits_for_gate(self, step: Step) -> bool:
+        """Whether a step may not begin, because one of its gates hasn't passed or is asking again.
+
+        Reading is never blocked, nor is the probe for a request that may have had an effect.
+        """
+        if step.kind is StepKind.RUNBOOK or step.action == READ_COMMAND:
+            return bool(unpassed_gates(self.lineage(step)))
+        if step.kind is not StepKind.ACTION or not self.spec(step).changes:
+            return False
+        if self.state.steps[step.id].effect is not Effect.NONE:
+            return False
+        kind = request_kind(step, self.spec(step), self.scope)
+        return bool(unpassed_gates(self.lineage(step), kind))
 
     def why_held(self, step: Step) -> str:
         """Return why a step that is about to send must go back to pending; empty if it need not.
@@ -127,13 +159,15 @@ class _RunSnapshot:
         A step that was marked as done gets here without having waited for its needs, if its
         verification finds that more requests are needed.
         """
-        if self.session.halted:
-            return self.session.halted
+        if self.halted:
+            return self.halted
         if why_not_sending(self.state, cleans_up=self.cleans_up) == "paused":
             return "the run is paused"
-        if self.state.steps[step.id].marked_by and not self.are_needs_done(step):
+        if not self.state.steps[step.id].marked_by:
+            return ""
+        if not self.are_needs_done(step):
             return "it was marked as done, but has more to send and waits for the steps before it"
-        return ""
+        return _why_run_ends(self.state)
 
     def spec(self, step: Step) -> ActionSpec:
         return self.specs[step.action]
@@ -150,7 +184,7 @@ class _RunSnapshot:
             if not need_state.status.is_done:
                 return False
             # A person can skip a step or mark it as done at any time. It counts only once its own
-            # needs are done, or that would bypass the gates before it.
+            # needs are done, or later steps would overtake those.
             may_be_early = need_state.status is StepStatus.SKIPPED or bool(need_state.marked_by)
             if may_be_early and not self.are_needs_done(self.runbook.step(need)):
                 return False
@@ -267,7 +301,7 @@ def _fail(step: Step, **error: Any) -> _StepDecision:
 
 
 def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
-    """Begin or skip a step once its needs are done.
+    """Begin or skip a step once its needs are done. It begins only if its gates have passed.
 
     It is skipped if the engine has ended the run early, if its `when` is false, or if it is a
     clean-up step with `clean_up_until` outside a rollback. It fails if an expression can't be
@@ -285,10 +319,13 @@ def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
         reason = f"not needed: the run continued with {step.clean_up_until}"
         return _record(step, RecordType.STEP_SKIPPED, reason=reason)
     try:
-        if step.when is not None and not evaluate(step.when, run.scope):
+        always_asks = depends_on_override(step, run.state.steps)
+        if step.when is not None and not always_asks and not evaluate(step.when, run.scope):
             condition = step.when.removeprefix("${").removesuffix("}")
             reason = f"not needed: the runbook has this step only if {condition}"
             return _record(step, RecordType.STEP_SKIPPED, reason=reason)
+        if run.waits_for_gate(step):
+            return _NOTHING
         return _begin_step(run, step, step_state)
     except DrError as error:
         return _record(step, RecordType.STEP_FAILED, error=error_body(error, run.state.run))
@@ -501,9 +538,10 @@ def _decide_nothing(_run: _RunSnapshot, _step: Step, _step_state: StepState) -> 
 def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
     """Start the next child runs of a fan-out, or end it when all of them have ended.
 
-    No new child starts after too many failures, and none at all while a gate before the step is
-    invalid; that gate is voided. A parked child is one that has stopped in this process without
-    ending, and is not started again.
+    No new child starts after too many failures, or while one of the step's gates hasn't passed. A
+    gate that it needs directly is voided if it is no longer valid. Children that have started are
+    still driven, so that they follow their requests. A parked child is one that has stopped in this
+    process without ending, and is not started again.
     """
     items = fan_out_items(step, run.scope)
     names = [str(fan_out_item["name"]) for fan_out_item in items]
@@ -544,14 +582,15 @@ def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) ->
     if not startable and not running:
         return _NOTHING
 
-    invalid_gate = first_invalid_gate(step, run.runbook, run.state, run.now_ms)
-    if invalid_gate is None:
-        return _start_children(run, step, startable, len(running))
-    if run.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED:
+    own_gates = guarding_gates([RunStep(run.runbook, run.state, step)])
+    direct_gates = [gate for gate in own_gates if gate.is_direct and gate.is_passed]
+    if invalid_gate := first_invalid_gate(direct_gates, run.now_ms):
         return _record(
             run.runbook.step(invalid_gate.gate), RecordType.GATE_VOIDED, why=invalid_gate.why
         )
-    return _NOTHING  # the gate is already asking again
+    if run.waits_for_gate(step):
+        startable = [name for name in startable if name in step_state.children]
+    return _start_children(run, step, startable, len(running))
 
 
 def _children_in(keys: Container[str], step: Step, names: list[str]) -> list[str]:

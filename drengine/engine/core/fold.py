@@ -32,6 +32,7 @@ from drengine.model.records import KIT_VERSION, Draft, Head, Record, RecordType
 from drengine.model.run import (
     SECOND_PERSON,
     AbsentBy,
+    CheckedGates,
     ChildState,
     Effect,
     GateState,
@@ -433,6 +434,7 @@ def _on_intent(step: StepState, body: Body, record: Record) -> Changes:
         "sends": step.sends + 1,
         "intent_at_ms": record.at_ms,
         "before": body.get("before", {}),
+        "checked_gates": CheckedGates.of_intent(body),
         "quiet_from_ms": record.at_ms,
         "in_doubt_since_ms": None,
         "looks": 0,
@@ -479,13 +481,20 @@ def _on_outcome_absent(_step: StepState, _body: Body, _record: Record) -> Change
 
 def _on_outcome_found(step: StepState, body: Body, record: Record) -> Changes:
     """Apply a person's report that the request took effect."""
-    return {**_on_outputs(step, body, record), "effect": _effect_after_report(step)}
+    changes = _on_outputs(step, body, record)
+    return {**changes, "effect": _effect_after_report(step), "is_overridden": True}
+
+
+def _on_step_skipped(step: StepState, body: Body, record: Record) -> Changes:
+    """Keep the outputs of a skipped step, and whether a person skipped it."""
+    return {**_on_outputs(step, body, record), "is_overridden": step.is_overridden or "by" in body}
 
 
 def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
     """Apply a person's report that the step was done manually, with the evidence's digest."""
     return {
         "effect": _effect_after_report(step),
+        "is_overridden": True,
         "marked_by": record.actor,
         "marked_evidence": str(body["evidence"]),
         "began_ms": _first_began_ms(step, record),
@@ -650,6 +659,7 @@ def _on_generation_ended(step: StepState, body: Body, record: Record) -> Changes
         "last_code": "",
         "gate": None,
         "request_seq": -1,
+        "is_overridden": False,
         "marked_by": "",
         "marked_evidence": "",
         "expects": _BLANK_STEP.expects,
@@ -662,7 +672,7 @@ def _on_generation_ended(step: StepState, body: Body, record: Record) -> Changes
 
 _STEP_CHANGES: Final[Mapping[RecordType, StepChange]] = {
     RecordType.STEP_BEGUN: _on_step_begun,
-    RecordType.STEP_SKIPPED: _on_outputs,
+    RecordType.STEP_SKIPPED: _on_step_skipped,
     RecordType.STEP_HELD: _on_detail,
     RecordType.PROBE_ABSENT: _on_probe_absent,
     RecordType.PROBE_PRESENT: _on_outputs,

@@ -1,15 +1,16 @@
-"""Collect the names that a runbook's expressions can use, and check whether gates are valid."""
+"""Collect the names that a runbook's expressions can use, and evaluate those of a step."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
+from drengine.errors import ExpressionError
 from drengine.model.canonical import Json, canonical
+from drengine.model.catalogue import ActionSpec, RequestKind
 from drengine.model.known_inputs import domain_digest, given_object
 from drengine.model.plan import PlanPart
 from drengine.model.run import TWO_PEOPLE, RunState, StepState, StepStatus
-from drengine.model.runbook import Delivery, Runbook, Step
+from drengine.model.runbook import Delivery, Step
 from drengine.runbook.expressions import evaluate, resolve
 
 
@@ -68,8 +69,16 @@ def delivery_expectations(delivery: Delivery, scope: dict[str, Json]) -> Json:
 
 
 def is_irreversible(step: Step, scope: dict[str, Json]) -> bool:
-    """Whether the step cannot be undone under these inputs."""
-    return step.irreversible is not None and bool(evaluate(step.irreversible, scope))
+    """Whether the step cannot be undone under these inputs; true if that can't be evaluated."""
+    try:
+        return step.irreversible is not None and bool(evaluate(step.irreversible, scope))
+    except ExpressionError:
+        return True
+
+
+def request_kind(step: Step, spec: ActionSpec, scope: dict[str, Json]) -> RequestKind:
+    """Return how recent the approval of a step's request must be."""
+    return RequestKind.SWITCH if is_irreversible(step, scope) else spec.request_kind
 
 
 def why_not_sending(state: RunState, *, cleans_up: bool = False) -> str:
@@ -83,52 +92,6 @@ def why_not_sending(state: RunState, *, cleans_up: bool = False) -> str:
     if state.rolling_back and not cleans_up:
         return "rolling back"
     return "paused" if state.paused else ""
-
-
-@dataclass(frozen=True, slots=True)
-class InvalidGate:
-    """A gate that is no longer valid, and why.
-
-    Attributes:
-        was_decided_again: whether a new, valid decision arrived while its facts were being read.
-    """
-
-    gate: str
-    why: str
-    was_decided_again: bool = False
-
-
-def first_invalid_gate(
-    step: Step, runbook: Runbook, state: RunState, now_ms: int
-) -> InvalidGate | None:
-    """Return the first gate before a step whose approval is missing or invalid, if any.
-
-    This uses only the journal; `engine/context.drifted_gate` also reads the approved facts again. A
-    gate that was skipped by its `when` needs no approval.
-    """
-    for gate in directly_needed_gates(step, runbook):
-        step_state = state.steps[gate.id]
-        if step_state.status is StepStatus.SKIPPED:
-            continue
-        if step_state.gate is None or step_state.status is not StepStatus.SUCCEEDED:
-            return InvalidGate(gate.id, f"{gate.id} is no longer approved")
-        if step_state.gate.expires_ms is not None and now_ms > step_state.gate.expires_ms:
-            return InvalidGate(gate.id, f"the approval of {gate.id} has expired")
-        if why := why_compromised(step_state, state):
-            return InvalidGate(gate.id, why)
-    return None
-
-
-def why_compromised(step_state: StepState, state: RunState) -> str:
-    """Return why a gate's approval is void because a signer's key was revoked; else empty."""
-    if step_state.gate is None or step_state.gate.signers.isdisjoint(state.revoked_keys):
-        return ""
-    return f"{step_state.id} was approved with a key that has since been revoked as compromised"
-
-
-def directly_needed_gates(step: Step, runbook: Runbook) -> tuple[Step, ...]:
-    """Return the gates that a step directly needs; their facts are read again before it sends."""
-    return tuple(need for need in map(runbook.step, step.needs) if need.gate is not None)
 
 
 def confirms_operator(step_state: StepState, keyid: str) -> bool:

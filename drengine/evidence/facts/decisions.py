@@ -10,8 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from drengine.engine.core.scope import directly_needed_gates, expression_scope, is_irreversible
-from drengine.errors import ExpressionError
+from drengine.engine.core.scope import expression_scope, is_irreversible
 from drengine.evidence.facts.json_fields import (
     count,
     findings,
@@ -225,7 +224,7 @@ class PeopleLog:
         step = self.outline.runbook.step(text(record.body.get("step")))
         if not is_point_of_no_return(step, before, self.outline):
             return
-        gate_steps = directly_needed_gates(step, self.outline.runbook)
+        gate_steps = tuple(need for need in map(self.outline.runbook.step, step.needs) if need.gate)
         # The runbook doesn't mark this step as irreversible, only its action does. Such a step may
         # run although its gate is skipped.
         if step.is_unmarked:
@@ -247,10 +246,7 @@ class PeopleLog:
 
 def is_point_of_no_return(step: Step, state: RunState, outline: Outline) -> bool:
     """Whether the step can't be undone in this run; true if its condition can't be evaluated."""
-    try:
-        return is_irreversible(step, expression_scope(state, outline.part))
-    except ExpressionError:
-        return True
+    return is_irreversible(step, expression_scope(state, outline.part))
 
 
 def _is_approved(gate: Step, state: RunState) -> bool:

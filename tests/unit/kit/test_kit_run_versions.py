@@ -26,7 +26,7 @@ from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
 from drengine.engine.core.commands import Append, DriverSession
 from drengine.engine.core.decide import decide
-from drengine.engine.core.scope import first_invalid_gate
+from drengine.engine.core.gates import RunStep, first_invalid_gate, guarding_gates
 from drengine.engine.run_documents import add_kit_version
 from drengine.errors import JournalDamaged, KitRefused
 from drengine.evidence.bundle.seal import SealRequest, seal
@@ -207,7 +207,8 @@ def test_no_step_is_sent_on_the_unused_approval_of_a_compromised_key(run):
     run.pass_gate()
     run.revoke("ada")
     runbook, state = run.place.runbook, run.place.chain.state
-    invalid = first_invalid_gate(runbook.step("look"), runbook, state, run.place.clock.now)
+    gates = guarding_gates([RunStep(runbook, state, runbook.step("look"))])
+    invalid = first_invalid_gate(gates, run.place.clock.now)
     assert invalid.why == "agree was approved with a key that has since been revoked as compromised"
 
 

@@ -1,0 +1,226 @@
+"""Say which gates guard a step, and whether their approvals allow its next request.
+
+A step's gates are the nearest ones on each path through its needs and its parent runs. What became
+of the steps in between doesn't matter, so skipping one or marking it as done opens no gate.
+
+- Each gate must have passed, and no key that approved it may have been revoked as compromised.
+- An approval must be unexpired at the first request that it guards, and at the first switch or
+  irreversible request. After that, a long ceremony or observation doesn't make the gate ask again.
+- A gate that a step, or a parent's step, needs directly must be unexpired at every request.
+  `engine/check_gates` also reads its facts again.
+- A protective request, such as a backup, doesn't wait for a gate further back to be approved again.
+- Clean-up steps have no gates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from drengine.model.catalogue import RequestKind
+from drengine.model.ids import RunId
+from drengine.model.run import RunState, StepState, StepStatus
+from drengine.model.runbook import Runbook, Step
+from drengine.runbook.expressions import references
+
+
+@dataclass(frozen=True, slots=True)
+class RunStep:
+    """A step, with the runbook and the state of its run."""
+
+    runbook: Runbook
+    state: RunState
+    step: Step
+
+
+@dataclass(frozen=True, slots=True)
+class NearestGates:
+    """The nearest gates of a step within its own runbook.
+
+    Attributes:
+        inherits: whether a path has no gate, so that the gates of the parent's step count, too.
+    """
+
+    gates: tuple[Step, ...]
+    inherits: bool
+
+
+@dataclass(frozen=True, slots=True)
+class GuardingGate:
+    """A gate that guards a step.
+
+    Attributes:
+        state: the state of the run that has the gate: the step's own run, or a parent.
+        is_direct: whether the step, or the parent's step that runs it, has the gate in its `needs`.
+    """
+
+    state: RunState
+    step: Step
+    is_direct: bool
+
+    @property
+    def step_state(self) -> StepState:
+        """The state of the gate's step."""
+        return self.state.steps[self.step.id]
+
+    @property
+    def is_passed(self) -> bool:
+        """Whether the gate has passed, and hasn't been voided since."""
+        return self.step_state.status is StepStatus.SUCCEEDED
+
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether one of the gate's approvals has expired."""
+        gate = self.step_state.gate
+        return gate is not None and gate.expires_ms is not None and now_ms > gate.expires_ms
+
+
+@dataclass(frozen=True, slots=True)
+class InvalidGate:
+    """A gate that allows no request now, and why.
+
+    Attributes:
+        run: the run that has the gate.
+        was_decided_again: whether a new, valid decision arrived while its facts were being read.
+    """
+
+    run: RunId
+    gate: str
+    why: str
+    was_decided_again: bool = False
+
+    def why_for(self, run: RunId) -> str:
+        """Return the reason for the journal of `run`; it names the gate's run if that differs."""
+        return self.why if run == self.run else f"{self.run}: {self.why}"
+
+
+def nearest_gates(runbook: Runbook, step: Step, skipped: Container[str]) -> NearestGates:
+    """Return the nearest gate on each path through a step's needs, in the runbook's order.
+
+    Parameters:
+        skipped: the skipped steps. A gate among them is passed through if it has a `when`.
+    """
+    by_id = {other.id: other for other in runbook.steps}
+    gate_ids: set[str] = set()
+    inherits = not step.needs
+    visited = set(step.needs)
+    to_visit = list(step.needs)
+    while to_visit:
+        need = by_id[to_visit.pop()]
+        is_passed_through = need.when is not None and need.id in skipped
+        if need.gate is not None and not is_passed_through:
+            gate_ids.add(need.id)
+            continue
+        if not need.needs:
+            inherits = True
+        to_visit += [earlier for earlier in need.needs if earlier not in visited]
+        visited.update(need.needs)
+    return NearestGates(tuple(gate for gate in runbook.steps if gate.id in gate_ids), inherits)
+
+
+def guarding_gates(lineage: Sequence[RunStep]) -> list[GuardingGate]:
+    """Return the gates that guard a step, those of its own run first.
+
+    Parameters:
+        lineage: the step, followed by the step that runs it in each parent run, up to the root.
+    """
+    gates = []
+    inherits = True
+    for place in lineage:
+        if place.step.clean_up:
+            break
+        steps = place.state.steps.values()
+        skipped = {step.id for step in steps if step.status is StepStatus.SKIPPED}
+        nearest = nearest_gates(place.runbook, place.step, skipped)
+        for gate in nearest.gates:
+            is_direct = gate.id in place.step.needs
+            if inherits or is_direct:
+                gates.append(GuardingGate(place.state, gate, is_direct))
+        inherits = inherits and nearest.inherits
+    return gates
+
+
+def unpassed_gates(
+    lineage: Sequence[RunStep], kind: RequestKind = RequestKind.ORDINARY
+) -> list[GuardingGate]:
+    """Return the gates that a step is waiting for: they haven't passed, or are asking again."""
+    gates = guarding_gates(lineage)
+    return [gate for gate in gates if not gate.is_passed and not is_exempt(gate, kind)]
+
+
+def is_exempt(gate: GuardingGate, kind: RequestKind) -> bool:
+    """Whether a request needs no valid approval, because it protects and the gate once passed."""
+    has_ever_passed = gate.step_state.ended_ms is not None
+    return kind is RequestKind.PROTECTIVE and not gate.is_direct and has_ever_passed
+
+
+def first_invalid_gate(
+    gates: Iterable[GuardingGate], now_ms: int | None, kind: RequestKind = RequestKind.ORDINARY
+) -> InvalidGate | None:
+    """Return the first gate that has not passed, has a revoked signer, or is direct and expired.
+
+    Whether the expiry of any other gate matters depends on earlier requests: see `must_be_renewed`.
+
+    Parameters:
+        now_ms: None if expiry doesn't matter.
+    """
+    for gate in gates:
+        if is_exempt(gate, kind):
+            continue
+        if not gate.is_passed or gate.step_state.gate is None:
+            why = f"{gate.step.id} is no longer approved"
+            return InvalidGate(gate.state.run, gate.step.id, why)
+        if gate.is_direct and now_ms is not None and gate.has_expired(now_ms):
+            return expired(gate)
+        if why := why_compromised(gate.step_state, gate.state):
+            return InvalidGate(gate.state.run, gate.step.id, why)
+    return None
+
+
+def expired(gate: GuardingGate) -> InvalidGate:
+    """Return a gate as invalid because its approval has expired."""
+    return InvalidGate(gate.state.run, gate.step.id, f"the approval of {gate.step.id} has expired")
+
+
+def must_be_renewed(
+    gate: GuardingGate, kind: RequestKind, now_ms: int, states: Iterable[RunState]
+) -> bool:
+    """Whether an approval has expired before the first request of this kind that it guards.
+
+    A request that the service refused doesn't count as the first.
+
+    Parameters:
+        states: the gate's run and all its child runs. They are read only if it has expired.
+    """
+    approved = gate.step_state.gate
+    if approved is None or kind is RequestKind.PROTECTIVE or not gate.has_expired(now_ms):
+        return False
+    if "needs" not in gate.state.first_record:
+        return False  # an earlier release began the run, and didn't record the gates of requests
+    counted_kinds = {kind, RequestKind.SWITCH}
+    for state in states:
+        for step_state in state.steps.values():
+            checked = step_state.checked_gates
+            if checked is None or step_state.sends <= step_state.refused:
+                continue
+            checked_seq = checked.seqs.get((gate.state.run, gate.step.id), -1)
+            if checked.kind in counted_kinds and checked_seq > approved.seq:
+                return False
+    return True
+
+
+def why_compromised(step_state: StepState, state: RunState) -> str:
+    """Return why a gate's approval is void because a signer's key was revoked; else empty."""
+    if step_state.gate is None or step_state.gate.signers.isdisjoint(state.revoked_keys):
+        return ""
+    return f"{step_state.id} was approved with a key that has since been revoked as compromised"
+
+
+def depends_on_override(gate: Step, steps: Mapping[str, StepState]) -> bool:
+    """Whether a gate's `when` reads a step that a person has skipped, marked as done or resolved.
+
+    Such a gate asks even if its `when` is false, or one person could decide that nobody is asked.
+    """
+    if gate.gate is None or gate.when is None:
+        return False
+    step_ids = {path[1] for path in references(gate.when) if path[0] == "steps" and path[1:]}
+    return any(steps[step_id].is_overridden for step_id in step_ids & steps.keys())
