@@ -15,6 +15,7 @@ the lifecycle of steps again; `drengine verify` does that too.
 import base64
 import datetime
 import difflib
+import functools
 import hashlib
 import json
 import os
@@ -636,6 +637,7 @@ class Chain:
         self.cancelled, self.shown, self.lists, self.items = False, [], {}, None
         self.deliveries, self.outputs = {}, {}
         self.passed_by_revoked = {}  # gate -> its record; wrong only if the run acts on it
+        self.order = None
         self.openings, self.probes, self.attached, self.corrected = 0, {}, set(), 0
 
     def say(self, seq, why):
@@ -697,6 +699,8 @@ class Chain:
             self.ended = True
         if isinstance(body.get("evidence"), dict) and "databases" in body["evidence"]:
             self.times.setdefault(at, seq)  # a database can be online before its step succeeds
+        self.order = self.order or GateOrder(self)
+        self.order.take(record, at)
         self.kin(seq, kind, body)
         self.kept(seq, kind, body)
         self.note_unverified(body)
@@ -1091,6 +1095,178 @@ class Chain:
             self.say(record["seq"], f"{what}, but nothing was read back")
 
 
+class GateOrder:
+    """The requests of one journal, and when its gates passed and became void."""
+
+    def __init__(self, chain):
+        self.chain, self.intents, self.skips, self.starts = chain, [], {}, {}
+        self.approvals = {}  # gate -> each of its requests, oldest first
+        prefix = "".join(f"{name}/" for name in chain.genesis["path"])
+        planned = {gate["step"] for gate in chain.plan["summary"].get("gates", [])}
+        self.gates = {name for name in chain.genesis["steps"] if prefix + name in planned}
+
+    def take(self, record, at):
+        seq, kind, body = record["seq"], record["type"], record["body"]
+        name = body.get("step")
+        approval = self.approvals[name][-1] if name in self.approvals else None
+        if kind == "intent":
+            self.intents.append((seq, at, name, body.get("request_kind"), body.get("gates")))
+        elif kind == "gate.requested":
+            self.gates.add(name)
+            approval = {"signers": set(), "expiries": [], "timely": set(), "late": {}}
+            self.approvals.setdefault(name, []).append(approval)
+        elif kind == "gate.approved" and approval:
+            approval["signers"].add(body.get("signer"))
+            if body.get("expires"):
+                approval["expiries"].append(body["expires"])
+        elif kind == "step.succeeded" and approval:
+            approval["passed"] = (seq, at)
+        elif kind == "step.skipped":
+            self.skips.setdefault(name, (seq, at))
+        elif kind == "child.started":
+            self.starts.setdefault(body["run"], (seq, name))
+        for gate in self.voided_by(kind, body):
+            for earlier in self.approvals.get(gate, []):
+                earlier.setdefault("void", seq)
+
+    def voided_by(self, kind, body):
+        if kind == "gate.voided":
+            return [body["step"]]
+        if kind == "generation.ended":
+            return body["steps"]
+        if kind == "note" and "kit_version" in body:
+            revoked = set(body.get("revoked_keys", []))
+            return [gate for gate, rows in self.approvals.items() if rows[-1]["signers"] & revoked]
+        return []
+
+    @functools.cached_property
+    def needs(self):
+        """Step -> the steps that it needs; None if that can't be read."""
+        genesis, part = self.chain.genesis, self.chain.part()
+        if "needs" in genesis:
+            return genesis["needs"]
+        needs = needs_in_yaml(part["runbook"]["text"], genesis["steps"])
+        if needs is None:
+            notes.append(
+                f"{self.chain.run}: the order of requests and approvals was not checked, because"
+                " this script can't read the layout of its runbook. 'drengine verify' checks it."
+            )
+            return None
+        derived = [step for step in part.get("derived", []) if step.get("needs") is not None]
+        return {**needs, **{step["id"]: step["needs"] for step in derived}}
+
+    def nearest_gates(self, name, moment):
+        """Return the nearest gate on each path through a step's needs, and if a path has none."""
+        if name in self.chain.genesis.get("clean_up", {}):
+            return [], False
+        if not self.gates:
+            return [], True
+        if self.needs is None:
+            return [], False
+        gates, inherits, visited, to_visit = [], False, set(), [name]
+        while to_visit:
+            needs = self.needs[to_visit.pop()]
+            inherits |= not needs
+            for need in sorted(set(needs) - visited):
+                visited.add(need)
+                is_skipped = need in self.skips and precedes(self.skips[need], moment)
+                if need in self.gates and not is_skipped:
+                    gates.append(need)
+                else:
+                    to_visit.append(need)
+        return gates, inherits
+
+
+def precedes(record, moment):
+    """Whether a record is before a request, by number or else by time; both are (number, time)."""
+    return record[0] <= moment[0] or record[1] <= moment[1]
+
+
+def needs_in_yaml(text, names):
+    """Read each step's `needs` from a runbook of an earlier release; None if that isn't certain."""
+    text = re.sub(r"(?m)(^|[ \t])#.*|\r", "", text)
+    section = re.search(r"(?m)^steps:[ \t]*\n((?:[ -].*\n?|\n)+)", text)
+    first = section and re.search(r"(?m)^( *)- +", section[1])
+    if not first:
+        return None
+    indent, found = " " * len(first[0]), {}
+    for written in re.split(rf"(?m)^{first[1]}- +", section[1])[1:]:
+        if written.startswith("{"):
+            key, listed = r"[{,]\s*", r"\s*\[([^\]]*)\]"
+        else:
+            key, listed = rf"(?m)(?:\A|^{indent})", rf"(.*(?:\n(?:{indent}[] -].*| *$))*)"
+        name = re.search(key + r"""["']?id["']?: *["']?([\w-]+)""", written)
+        needs = re.search(key + r"""["']?needs["']?:""" + listed, written)
+        if name is None:
+            return None
+        # Without `needs`, a step waits for the one above it.
+        found[name[1]] = re.findall(r"\w[\w-]*", needs[1]) if needs else list(found)[-1:]
+    is_known = all(need in found for needs in found.values() for need in needs)
+    return found if list(found) == names and is_known else None
+
+
+def check_order(chains):
+    """No request is sent before its gates have passed, nor first under an expired approval."""
+    orders = {run_id: chain.order for run_id, chain in chains.items() if chain.order}
+    for run_id, order in orders.items():
+        for intent in order.intents:
+            try:
+                check_request(orders, run_id, intent)
+            except ODD as error:
+                fail(run_id, f"record {intent[0]}: {type(error).__name__} {error}")
+    for order in orders.values():
+        if "needs" not in order.chain.genesis:
+            continue  # an earlier release began the run, and didn't record its requests' gates
+        for gate, approvals in order.approvals.items():
+            for approval in approvals:
+                for kind, (run_id, sent) in approval["late"].items():
+                    if kind not in approval["timely"]:
+                        fail(run_id, f"{sent} after the approval of gate {gate} had expired")
+
+
+def check_request(orders, run_id, intent):
+    seq, at, name, kind, checked = intent
+    sent = f"record {seq}: step {name} sent a request"
+    named = {(row["run"], row["step"]) for row in checked or []}
+    for owner, gate, moment in gates_of(orders, run_id, intent):
+        approvals = orders[owner].approvals.get(gate, [])
+        passed = [row for row in approvals if "passed" in row and precedes(row["passed"], moment)]
+        if not passed:
+            fail(run_id, f"{sent} before gate {gate} was approved")
+        elif checked is None or kind == "protective":
+            continue
+        elif (owner, gate) not in named:
+            fail(run_id, f"{sent} without checking gate {gate}")
+        elif "void" in passed[-1] and passed[-1]["void"] <= moment[0]:
+            fail(run_id, f"{sent} while the approval of gate {gate} was void")
+        elif at > min(passed[-1]["expiries"], default=at) + SKEW_MS:
+            passed[-1]["late"].setdefault(kind, (run_id, sent))
+        else:
+            passed[-1]["timely"] |= {kind, "ordinary"}
+
+
+def gates_of(orders, run_id, intent):
+    """Yield the run and name of each gate of a request, and the request's moment in that run.
+
+    An intent says how far a parent's journal was. For an earlier release, the times decide.
+    """
+    seq, at, name, _, checked = intent
+    recorded = {row["run"]: row["seq"] for row in checked or []}
+    moment = (seq, -1)
+    while True:
+        gates, inherits = orders[run_id].nearest_gates(name, moment)
+        for gate in gates:
+            yield run_id, gate, moment
+        parent = orders[run_id].chain.genesis["parent"]
+        if not inherits or parent not in orders or len(parent) >= len(run_id):
+            return
+        if run_id not in orders[parent].starts:
+            return  # `check_child` reports that
+        start_seq, name = orders[parent].starts[run_id]
+        moment = (recorded[parent], -1) if parent in recorded else (start_seq, at)
+        run_id = parent
+
+
 def documents_of(value):
     """Yield the SHA-256 of each document that holds the rest of a long list in a record."""
     if isinstance(value, dict) and value.keys() == {"first", "more", "rows", "sha256"}:
@@ -1137,6 +1313,7 @@ def check_journals(files, trust):
         except ODD as error:
             fail(run_id, f"record {len(chain.heads)}: {type(error).__name__} {error}")
     check_children(chains)
+    check_order(chains)
     check_decisions(files, chains)
     return chains, tree
 

@@ -21,6 +21,7 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.evidence.bundle.merkle import MerkleTree
 from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
+from drengine.evidence.bundle.verify_order import ORDER_RECORDS, GateOrder
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
@@ -153,6 +154,7 @@ class BundleWatch:
         load: returns an attached file by its SHA-256; None if it can't be read.
         trusts_bundle: there is no trust folder, so the keys of a recorded version are trusted.
         newest_version: the newest version of the kit that a chain has recorded and owners signed.
+        order: checks that each request follows its gates.
         envelopes: file name -> digest of the signed decisions that the journals hold.
         signers: (person, run, step, decision) of every accepted decision.
         nonces: nonce -> the record that used it first.
@@ -172,6 +174,7 @@ class BundleWatch:
     trusts_bundle: bool = False
     newest_version: Version | None = None
     tree: MerkleTree = field(default_factory=MerkleTree)
+    order: GateOrder = field(default_factory=GateOrder)
     envelopes: dict[str, str] = field(default_factory=dict)
     signers: list[tuple[str, str, str, str]] = field(default_factory=list)
     chains: dict[str, _WatchedChain] = field(default_factory=dict)
@@ -185,15 +188,20 @@ class BundleWatch:
     _cached_register_at_start: ApproverRegister | None = None
 
     def take(self, record: Record) -> Iterable[str]:
-        """Read the next record and return its problems, which the caller must iterate over."""
+        """Read the next record and return its problems."""
         self.tree.add(bytes.fromhex(record.sha256))
         self.artifacts |= row_documents_of(record)
+        problems: list[str] = []
         chain = self.chains.get(record.run)
         if chain is None:
             records_to_check = self.records_to_check.get(record.run, set())
             chain = self.chains[record.run] = _WatchedChain(
                 as_first_record(record), record.sha256, self._runbook(record), records_to_check
             )
+            if chain.runbook is not None:
+                problems += self.order.begin(record, chain.runbook)
+        if record.type in ORDER_RECORDS:
+            problems += self.order.take(record)
         if UNVERIFIED in record.body and NOT_INDEPENDENT not in self.notes:
             self.notes.append(NOT_INDEPENDENT)
         if "begun_by" in record.body:
@@ -202,10 +210,10 @@ class BundleWatch:
         if record.seq in chain.records_to_check:
             chain.heads[record.seq] = (record.sha256, wall_ms)
         if wall_ms < chain.last_wall_ms or record.type in _WATCHED or chain.problems_if_used:
-            return self._check_record(chain, record, wall_ms)
+            return [*problems, *self._check_record(chain, record, wall_ms)]
         # Nearly all records need no further check.
         chain.last, chain.last_wall_ms = record, wall_ms
-        return ()
+        return problems
 
     def _check_record(self, chain: _WatchedChain, record: Record, wall_ms: int) -> Iterator[str]:
         """Yield a record's problems: a clock that went back, and those specific to its type.

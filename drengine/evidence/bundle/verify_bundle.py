@@ -184,6 +184,8 @@ def _verify(
     check.require_facts(facts)
     if watch is not None:
         check.notes += watch.notes
+        for run, why in watch.order.expiry_problems():
+            check.problem(run, why)
 
     # 3. The other files, the manifest and the signed statement follow from the plan and journals.
     with _errors_as_problem(check, MANIFEST):
