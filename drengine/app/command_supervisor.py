@@ -125,7 +125,7 @@ def _start(job: Job) -> subprocess.Popen[bytes]:
 
 
 def _supervise(process: subprocess.Popen[bytes], job: Job, engine: socket.socket) -> Ending:
-    """Wait until the command exits, times out or drengine ends it; store and return its ending."""
+    """Wait until the command exits, times out or is to be ended; store and return its ending."""
     masker = Masker(map(Secret, job.secrets))
     size = MAX_OUTPUT + masker.margin
     tails = [_Tail(stream, size) for stream in (process.stdout, process.stderr) if stream]
