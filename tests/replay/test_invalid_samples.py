@@ -6,12 +6,16 @@ so the run switched a protector. The gate was approved hours later, and the run 
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 from replay.promised.samples import SECRET
 
+from drengine.evidence.bundle.verify_bundle import verify_bundle
+from drengine.installation import template_folder
 from drengine.journal import codec
 from drengine.journal.archive import lines_in
 from drengine.model.records import RecordType as R
@@ -43,6 +47,21 @@ def test_the_bypass_sends_a_protector_s_request_between_the_rejection_and_the_ap
         (R.INTENT, "switch-primary"),
         (R.GATE_APPROVED, "approve-takeover"),
     ]
+
+
+@pytest.mark.tools("openssl")
+def test_both_verifiers_refuse_each_request_of_the_bypass_and_nothing_else(bypass):
+    report = verify_bundle(bypass / "bundle", read_trust(bypass / "trust"))
+    script = [sys.executable, template_folder() / "verify.py", bypass / "bundle", bypass / "trust"]
+    alone = subprocess.run(script, capture_output=True, text=True, check=False)
+    failures = [line for line in alone.stdout.splitlines() if line.startswith("FAILED")]
+    assert alone.returncode == 9
+    for problems in (map(str, report.problems), failures):
+        steps = [problem.partition(": step ")[2].split()[0] for problem in problems]
+        assert steps == [
+            *("mark-again", "closing-backup"),
+            *("ask-primary", "switch-primary", "reevaluate"),
+        ]
 
 
 def test_the_bypass_has_its_trust_folder_and_no_secret(bypass):
