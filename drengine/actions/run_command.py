@@ -41,6 +41,7 @@ from drengine.model.catalogue import (
 from drengine.model.findings import block, ok
 from drengine.model.secret import MASK, NOT_KEPT
 from drengine.runbook.input_types import looks_secret
+from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
 from drengine.shell import command
 
 DONE: Final = 0
@@ -150,7 +151,11 @@ class RunCommand(Action):
             outputs = {**outputs, **_parse_declared_outputs(ctx, check_result)}
         missing = [name for name in ctx.values.get("outputs", ()) if name not in outputs]
         if missing:
-            advice = "Let the command or its check print a line NAME=VALUE, without a secret."
+            to_set = dict.fromkeys(missing, str) | _outputs_to_set(ctx)
+            advice = (
+                "Let the command or its check print a line NAME=VALUE, without a secret."
+                f" For this run:\n{found_command(ctx.run, ctx.step, to_set)}"
+            )
             return Verified((block("outputs", f"not printed: {', '.join(missing)}", advice),))
         written = str(outputs.get("output") or "nothing")
         verdict = "its check holds" if _CHECK in ctx.values else "nothing checks it"
@@ -196,12 +201,8 @@ def _may_run_elsewhere(ctx: StepContext) -> bool:
 
 def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
     """Return the probe result that asks a person to find out what the command did."""
-    advice = command(
-        "Find out what the command did, then: drengine resolve {} {} --reason TEXT   # and --found"
-        " or --absent",
-        ctx.run,
-        ctx.step,
-    )
+    commands = resolve_advice(ctx.run, ctx.step, _outputs_to_set(ctx))
+    advice = f"Find out what the command did, then:\n{commands}"
     if not check_problem:
         advice += "\nIf it changes nothing, add `read_only: true` to its `with` for future runs."
     reasons = [ctx.lost_why]
@@ -214,6 +215,12 @@ def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
         advice = f"Make sure that the command has ended there. {advice}"
     why = "\n".join(filter(None, (*reasons, check_problem)))
     return Undecidable(why or "no check tells what the command did", advice)
+
+
+def _outputs_to_set(ctx: StepContext) -> dict[str, type]:
+    """Return the outputs that a person must give if they report that the command took effect."""
+    step = next(step for step in ctx.steps if step.id == ctx.step)
+    return outputs_not_read_back(ctx.steps, step, ctx.outputs.get(ctx.step, {}))
 
 
 def _resume_hint(ctx: StepContext, subject: str) -> str:

@@ -368,7 +368,8 @@ def _undecidable_record(
     ctx = replace(active_run.step_context(step.id), before={})
     manual = active_run.env.registry.actions[step.action].manual(ctx)
     if step_state.status is StepStatus.IN_DOUBT:
-        unknown = UnknownOutcome(why, hint=advice or resolve_hint(run, step.id))
+        hint = advice or resolve_hint(active_run.runbook, active_run.chain.state, step)
+        unknown = UnknownOutcome(why, hint=hint)
         return RecordType.OUTCOME_UNKNOWN, {"error": {**unknown.to_json(), "manual": manual}}
     refusal = GuardError(why, hint=resume_hint(run, advice), code="DR-G002")
     return RecordType.PROBE_UNDECIDABLE, {"error": {**refusal.to_json(), "manual": manual}}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from drengine.model.fail_back import SET_PRIMARY
@@ -51,6 +51,16 @@ def late_inputs(tasks: Iterable[str]) -> Iterator[dict[str, str]]:
     """
     for match in filter(None, map(_LATE_COMMAND.search, tasks)):
         yield dict(word.split("=", 1) for word in shlex.split(match[1]) if "=" in word)
+
+
+def lacks_printed_outputs(error: Mapping[str, object] | None) -> bool:
+    """Return whether a step failed because its command didn't print a declared output."""
+    return error is not None and "outputs: not printed: " in str(error.get("message"))
+
+
+def advises_resolve(error: Mapping[str, object] | None) -> bool:
+    """Return whether the hint of a step's error says to use `drengine resolve`."""
+    return error is not None and "drengine resolve " in str(error.get("hint"))
 
 
 def is_about_missing_key(task: str, consumer: str = "") -> bool:

@@ -26,6 +26,9 @@ FIRST_PREV = "0" * 64
 KEPT_COPY = "kept_copy"
 """The output of a clean-up step that did not delete the run's HSM, because a person keeps it."""
 
+ADDED_OUTPUTS: Final = "added_outputs"
+"""The key of a note for the outputs that a person gave to a step after it had succeeded."""
+
 KIT_VERSION: Final = "kit_version"
 """The key for the `number` and `digest` of the kit version whose people may approve the run.
 

@@ -199,6 +199,11 @@ def declared_outputs(step: Step) -> tuple[str, ...]:
     return tuple(map(str, outputs)) if isinstance(outputs, (list, tuple)) else ()
 
 
+def expression_texts(step: Step) -> list[str]:
+    """Return every text of a step that may contain expressions."""
+    return [text for _, text in _step_texts(step, ())]
+
+
 def _runbook_texts(runbook: Runbook) -> Iterator[tuple[_TextContext, str]]:
     """Yield each text of the discoveries and steps that may contain expressions, with its place."""
     for discovery in runbook.discovery:

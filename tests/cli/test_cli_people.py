@@ -440,10 +440,8 @@ def test_an_unknown_outcome_is_resolved_by_a_person_who_says_how(command, story)
         (R.OUTCOME_UNKNOWN, {"step": "create-hsm", "error": {"message": "not known"}}),
     )
     shown = command("status").out
-    assert (
-        f"drengine resolve {RUN} create-hsm --reason TEXT   # and what you found in Azure: --found or"
-        in shown
-    )
+    assert f"drengine resolve {RUN} create-hsm --found --reason TEXT" in shown
+    assert f"drengine resolve {RUN} create-hsm --absent --reason TEXT" in shown
     assert command("resolve", RUN, "create-hsm", "--reason", "seen").code == 2
     assert command("resolve", RUN, "create-hsm", "--found").code == 2
     ended = command(

@@ -6,7 +6,8 @@ marked as done; if it can't, a second person must confirm it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -14,19 +15,28 @@ from typing import Final
 from drengine.app.decisions.steps import step_of
 from drengine.app.decisions.submit import ActingPerson, SubmitResult, new_signal, submit
 from drengine.app.home import Home
-from drengine.app.status.planned import dependent_steps, runbook_of
+from drengine.app.library import catalogue
+from drengine.app.secrets import SecretResolver
+from drengine.app.status.next_commands import after_signal, answer_commands
+from drengine.app.status.planned import UNREADABLE, dependent_steps, runbook_of
 from drengine.app.status.view import RunView, read_run
-from drengine.errors import GuardError, InputFileError, LimitExceeded
+from drengine.engine.core.gates import GuardingGate, RunStep, unpassed_gates
+from drengine.errors import DrError, GuardError, InputError, InputFileError, LimitExceeded
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.run import Effect, StepState
-from drengine.model.runbook import RunClass, Step
+from drengine.model.runbook import InputType, RunClass, Step
+from drengine.runbook.check_expressions import outputs_of
+from drengine.runbook.input_types import looks_secret
+from drengine.runbook.suggest import did_you_mean, quote_text
 
 _EVIDENCE_HINT: Final = (
     "Give a file that shows it, such as a transcript or screenshot: --evidence FILE"
 )
 _MAX_EVIDENCE_BYTES: Final = 64 * 1024 * 1024
+_SHORTEST_SECRET: Final = 6
+"""A shorter secret would also be found by chance, inside an ordinary value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +122,7 @@ def mark_done(
     evidence: EvidenceFile,
     by: ActingPerson,
     reason: str,
+    outputs: Mapping[str, str] | None = None,
 ) -> SubmitResult:
     """Submit a signal that a step was done manually, and store the evidence with the journal.
 
@@ -119,12 +130,17 @@ def mark_done(
     result's `ignored` then says why it won't count.
 
     Raises:
-        InputError: there is no such step, or it can't be marked in its current state.
+        InputError: there is no such step, it can't be marked in its current state, or `outputs`
+            lacks one that the run needs or has a secret.
         GuardError: the step must not be marked, or the evidence does not show that it is done.
     """
     view = read_run(store, run, home.clock())
     _check_evidence(store, view, step_of(view, run, step), run, evidence)
-    body = {"step": step, "evidence": store.put_object(evidence.data), "reason": reason}
+    refuse_secrets(view, outputs or {})
+    sha256 = store.put_object(evidence.data)
+    body: dict[str, object] = {"step": step, "evidence": sha256, "reason": reason}
+    if outputs:
+        body["outputs"] = dict(outputs)
     return submit(home, store, new_signal(home, run, "mark", by.actor("operator"), body))
 
 
@@ -180,18 +196,123 @@ def resolve(
         The result of `submit`, and the step's state before it.
 
     Raises:
-        InputError: there is no such step, or its outcome is not unknown.
+        InputError: there is no such step, its outcome is not unknown, or the resolution lacks
+            an output that the run needs or has a secret.
         GuardError: another answer was already submitted.
     """
-    step_state = step_of(read_run(store, run, home.clock()), run, step)
+    view = read_run(store, run, home.clock())
+    step_state = step_of(view, run, step)
+    outputs = resolution.outputs if resolution.took_effect else {}
+    refuse_secrets(view, outputs)
     body: JsonObject = {
         "step": step,
         "found": resolution.took_effect,
         "reason": resolution.reason,
-        "outputs": dict(resolution.outputs),
+        "outputs": dict(outputs),
         # The answer is about this request, not about one that is sent later.
         "unknown_seq": step_state.unknown_seq,
     }
     return submit(
         home, store, new_signal(home, run, "resolve", by.actor("operator"), body)
     ), step_state
+
+
+def refuse_secrets(view: RunView, outputs: Mapping[str, str]) -> None:
+    """Refuse outputs that look like a secret, or contain one of the run's secrets.
+
+    Raises:
+        InputError: an output has a secret. The message doesn't quote it.
+    """
+    if not outputs:
+        return
+    secrets = [secret for secret in _readable_secrets(view) if len(secret) >= _SHORTEST_SECRET]
+    for name, value in outputs.items():
+        pair = f"{name}={value}"
+        if looks_secret(pair) or any(secret in pair for secret in secrets):
+            raise InputError(
+                "a value of --set has a secret, which a journal must not hold; nothing was sent",
+                hint="Give the value without the secret.",
+            )
+
+
+def _readable_secrets(view: RunView) -> Iterator[str]:
+    """Yield the run's secrets that are in this process's environment or in a file."""
+    read = SecretResolver()
+    for state in view.states.values():
+        runbook = view.runbook(state)
+        for spec in runbook.inputs.values() if runbook else ():
+            reference = str(state.first_record["inputs"].get(spec.name))
+            if spec.type is InputType.SECRET and reference.startswith(("env:", "file:")):
+                with suppress(DrError):  # it is needed only to drive the run
+                    yield read(reference).reveal()
+
+
+def unknown_output_warnings(sent: SubmitResult) -> Iterator[str]:
+    """Yield a warning for each output in a resolution that its step doesn't have."""
+    signal = sent.signal
+    step = sent.view.runbook_step(sent.view.states[signal.run], str(signal.body["step"]))
+    given = signal.body.get("outputs")
+    if step is None or not given or not isinstance(given, Mapping):
+        return
+    known = outputs_of(step, catalogue())
+    for name in given:
+        if name not in known:
+            yield f"{step.id} has no output {quote_text(name)}{did_you_mean(name, known)}"
+
+
+@dataclass(frozen=True, slots=True)
+class HoldingGate:
+    """A gate that must pass before the run continues beyond an overridden step.
+
+    Attributes:
+        state: `waiting` or `rejected`.
+        next_command: answers the gate, or has the run ask for its approval.
+    """
+
+    run: RunId
+    step: str
+    title: str
+    state: str
+    next_command: str
+
+
+def holding_gates(sent: SubmitResult) -> list[HoldingGate]:
+    """Return the gates that guard the step of an override, and have not passed.
+
+    None holds a rollback, and none is known if the runbook can't be read.
+    """
+    view = sent.view
+    if view.rolls_back:
+        return []
+    try:
+        gates = unpassed_gates(_lineage(view, sent.signal.run, str(sent.signal.body["step"])))
+        return [_describe_gate(view, gate) for gate in gates]
+    except UNREADABLE:  # the signal is submitted, so a plan that doesn't fit must not fail it now
+        return []
+
+
+def _lineage(view: RunView, run: RunId, step_id: str) -> list[RunStep]:
+    """Return a step, followed by the step that runs it in each parent run."""
+    state = view.states[run]
+    runbook = view.runbook(state)
+    if runbook is None:
+        return []
+    place = RunStep(runbook, state, runbook.step(step_id))
+    for parent in view.states.values():
+        for step_state in parent.steps.values():
+            if any(child.run == run for child in step_state.children.values()):
+                return [place, *_lineage(view, parent.run, step_state.id)]
+    return [place]
+
+
+def _describe_gate(view: RunView, gate: GuardingGate) -> HoldingGate:
+    """Return a gate with its state, and the command that leads to its approval."""
+    step_state = gate.step_state
+    answer = next(answer_commands(view, gate.state.run, step_state), None)
+    return HoldingGate(
+        run=gate.state.run,
+        step=gate.step.id,
+        title=gate.step.title,
+        state="rejected" if step_state.is_rejected else "waiting",
+        next_command=str(answer) if answer else after_signal(view),
+    )

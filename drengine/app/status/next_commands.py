@@ -10,6 +10,13 @@ from typing import Final
 from drengine.app.status.protection import ProtectionStage
 from drengine.app.status.view import RunView
 from drengine.engine.core.optional_commands import is_own_action
+from drengine.engine.core.overrides import (
+    is_stuck_after_command,
+    missing_outputs,
+    outputs_to_add,
+    settable_outputs,
+    unread_outputs,
+)
 from drengine.engine.core.retry import current_outage
 from drengine.engine.core.rollback import must_clean_up_on_failure
 from drengine.engine.core.signals import TRANSCRIPT
@@ -23,10 +30,22 @@ from drengine.evidence.facts.purpose import (
 from drengine.installation import runbook_folder
 from drengine.model.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.model.ids import RunId
-from drengine.model.recorded_text import is_delegated, is_fail_back, is_role_assignment
+from drengine.model.recorded_text import (
+    advises_resolve,
+    is_delegated,
+    is_fail_back,
+    is_role_assignment,
+    lacks_printed_outputs,
+)
 from drengine.model.run import TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
 from drengine.model.run import StepStatus as S
-from drengine.model.runbook import RunClass
+from drengine.model.runbook import Runbook, RunClass, Step
+from drengine.runbook.needed_outputs import (
+    found_command,
+    mark_done_command,
+    outputs_read_by,
+    resolve_commands,
+)
 from drengine.shell import NextCommand, command, next_command, recorded_command
 
 ANSWERS: Final = ("approve", "reject", "deliver", "resolve")
@@ -64,7 +83,7 @@ def next_commands(view: RunView) -> list[NextCommand]:
         for step in state.steps.values():
             if answers := list(answer_commands(view, state.run, step)):
                 commands += [*_late_transcript_commands(view, state.run, step), *answers]
-    commands += _script_commands(view)
+    commands += [*_override_commands(view), *_script_commands(view)]
     commands += [
         next_command("drengine continue {}", state.run)
         for state in view.states.values()
@@ -407,10 +426,51 @@ def answer_commands(view: RunView, run: RunId, step: StepState) -> Iterator[Next
     elif step.status is S.AWAITING_DELIVERY:
         yield from _delivery_commands(view, run, step.id)
     elif step.status is S.UNKNOWN:
-        is_own = _is_company_step(view, view.states[run], step.id)
-        outcome = "whether it took effect" if is_own else "what you found in Azure"
-        why = f"and {outcome}: --found or --absent"
-        yield next_command("drengine resolve {} {} --reason TEXT", run, step.id, why=why)
+        yield from resolve_commands(run, step.id, outputs_to_set(view, run, step.id))
+
+
+def outputs_to_set(view: RunView, run: RunId, step_id: str) -> dict[str, type]:
+    """Return the outputs that `resolve --found` needs for a step; none without a runbook."""
+    state = view.states[run]
+    runbook = view.runbook(state)
+    step = view.runbook_step(state, step_id)
+    if runbook is None or step is None:
+        return {}
+    return missing_outputs(runbook, state, step)
+
+
+def _override_commands(view: RunView) -> Iterator[NextCommand]:
+    """Yield the commands that continue a stopped run with what only a person can find out."""
+    for state in view.states.values():
+        if state.status.is_over or not any(map(_needs_correction, state.steps.values())):
+            continue
+        runbook = view.runbook(state)
+        if runbook is None:
+            continue
+        for step in runbook.steps:
+            is_answered = view.unread_signals_for(state.run, step.id, "resolve", "mark", "skip")
+            if step.id in state.steps and not is_answered:
+                yield from _override_commands_for(view, runbook, state, step)
+
+
+def _override_commands_for(
+    view: RunView, runbook: Runbook, state: RunState, step: Step
+) -> Iterator[NextCommand]:
+    """Yield the commands that resolve a stuck command, or give the outputs that a step lacks."""
+    step_state = state.steps[step.id]
+    needs_person = advises_resolve(step_state.error) or lacks_printed_outputs(step_state.error)
+    if needs_person and is_stuck_after_command(step, step_state):
+        yield from resolve_commands(state.run, step.id, missing_outputs(runbook, state, step))
+    elif lacking := outputs_to_add(runbook, state, step):
+        stuck_ids = {other.id for other in state.steps.values() if _needs_correction(other)}
+        stuck = [other for other in runbook.steps if other.id in stuck_ids]
+        if lacking.keys() & outputs_read_by(stuck, step).keys():
+            yield found_command(state.run, step.id, lacking, "a later step needs these outputs")
+    elif step_state.marked_by and _needs_correction(step_state) and not view.rolls_back:
+        unread = unread_outputs(runbook, state, step)
+        if unread and unread.keys() <= settable_outputs(runbook, step).keys():
+            why = "if it is done: a second person, with the same file"
+            yield mark_done_command(state.run, step.id, unread, why)
 
 
 def _approval_commands(view: RunView, run: RunId, step: StepState) -> Iterator[NextCommand]:

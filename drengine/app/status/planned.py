@@ -14,6 +14,7 @@ from drengine.model.ids import root_of
 from drengine.model.plan import Plan
 from drengine.model.run import RunState
 from drengine.model.runbook import Runbook, Step
+from drengine.runbook.check_expressions import expression_texts
 from drengine.runbook.critical_path import who_does
 
 UNREADABLE: Final = (DrError, KeyError, TypeError, ValueError, AttributeError)
@@ -45,15 +46,8 @@ def dependent_steps(runbook: Runbook, step: str) -> tuple[list[Step], list[Step]
     """Return the steps that wait for `step`, and the steps that read its outputs."""
     waiting = [other for other in runbook.steps if step in other.needs]
     reference = f"steps.{step}."
-    reading = [other for other in runbook.steps if reference in _expression_text(other)]
+    reading = [other for other in runbook.steps if reference in "".join(expression_texts(other))]
     return waiting, reading
-
-
-def _expression_text(step: Step) -> str:
-    """Return the parts of a step that may contain expressions, as one text to search."""
-    delivery = dict(step.delivery.expects) if step.delivery else {}
-    parts = (step.with_, delivery, step.when, step.irreversible, step.foreach)
-    return "\n".join(str(part) for part in parts)
 
 
 def poll_limits(plan: Plan | None) -> Callable[[RunState, str], int | None]:

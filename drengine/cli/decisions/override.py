@@ -6,31 +6,40 @@ request again, because the run would believe a wrong "found" and act on it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import click
 
 from drengine.app.decisions.override import (
+    HoldingGate,
     Resolution,
     SkipImpact,
+    holding_gates,
     mark_done,
     read_evidence,
+    refuse_secrets,
     resolve,
     skip,
+    unknown_output_warnings,
 )
-from drengine.app.decisions.submit import ActingPerson
+from drengine.app.decisions.submit import ActingPerson, SubmitResult
 from drengine.app.home import Home
-from drengine.app.status.next_commands import after_signal
+from drengine.app.status.next_commands import after_signal, outputs_to_set
 from drengine.app.status.view import RunView
 from drengine.cli import output, streams
 from drengine.cli.asking import ask
 from drengine.cli.decisions.sent import show_sent
 from drengine.cli.options import named_values
 from drengine.cli.runs.arguments import find_step, run_argument
+from drengine.errors import InputError
+from drengine.model.canonical import JsonObject
+from drengine.model.ids import RunId
 from drengine.model.run import StepState, StepStatus
 from drengine.model.times import utc_seconds
+from drengine.runbook.needed_outputs import TYPE_NAMES, read_output
 from drengine.system import discard_input
 from drengine.text import one_line
 
@@ -41,7 +50,7 @@ _reporter_option = click.option(
 _OUTCOME_CHOICES: Final = (
     "found: it took effect. drengine verifies that, and continues.",
     "absent: it had no effect. The step starts again.",
-    "later: exit, and answer with 'drengine resolve', which can also --set the step's outputs.",
+    "later: exit, and answer with 'drengine resolve'.",
 )
 
 
@@ -63,14 +72,51 @@ def skip_command(*, run: str, step: str, reason: str, name: str | None, output_f
     with home.open() as store:
         run_id, step = find_step(store, run, step)
         sent, impact = skip(home, store, run_id, step, ActingPerson(name or home.user), reason)
-    next_command = after_signal(sent.view)
     if impact is None:
-        return show_sent(sent, next_command, output_format)
+        return _show_override(sent, output_format)
     facts = {
         "behind": [dependent.id for dependent in impact.dependents],
         "read_by": [reader.id for reader in impact.readers],
     }
-    return show_sent(sent, next_command, output_format, notes=[*_impact_lines(impact)], facts=facts)
+    return _show_override(sent, output_format, notes=[*_impact_lines(impact)], facts=facts)
+
+
+def _show_override(
+    sent: SubmitResult,
+    output_format: str,
+    *,
+    kind: str = "",
+    how: str = "",
+    notes: Sequence[str] = (),
+    facts: JsonObject | None = None,
+) -> int:
+    """Print the result of an override as `show_sent` does, and the gates that hold the run."""
+    gates = holding_gates(sent)
+    gate_lines = [line for gate in gates for line in _gate_lines(gate, sent.signal.run)]
+    held_by = [
+        {"run": gate.run, "gate": gate.step, "state": gate.state, "next": gate.next_command}
+        for gate in gates
+    ]
+    return show_sent(
+        sent,
+        after_signal(sent.view),
+        output_format,
+        kind=kind,
+        how=how,
+        notes=[*notes, *gate_lines],
+        facts={**(facts or {}), "held_by": held_by},
+    )
+
+
+def _gate_lines(gate: HoldingGate, run: RunId) -> Iterator[str]:
+    """Yield that a gate still holds the run, and the command that leads to its approval."""
+    name = gate.step if gate.run == run else f"{gate.step} of {gate.run}"
+    title = f" ({one_line(gate.title)})" if gate.title else ""
+    if gate.state == "rejected":
+        yield f"⚠ Gate {name}{title} was rejected, and still holds the run. To ask again:"
+    else:
+        yield f"⚠ Gate {name}{title} is waiting for approval, and still holds the run:"
+    yield f"  {gate.next_command}"
 
 
 def _impact_lines(impact: SkipImpact) -> Iterator[str]:
@@ -99,10 +145,24 @@ def _impact_lines(impact: SkipImpact) -> Iterator[str]:
     " journal.",
 )
 @click.option("--reason", default="", help="Why it was done manually.")
+@click.option(
+    "--set",
+    "outputs",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="An output that the run needs, and that drengine can't read back.",
+)
 @_reporter_option
 @output.output_option
 def mark_done_command(
-    *, run: str, step: str, evidence: Path, reason: str, name: str | None, output_format: str
+    *,
+    run: str,
+    step: str,
+    evidence: Path,
+    reason: str,
+    outputs: tuple[str, ...],
+    name: str | None,
+    output_format: str,
 ) -> int:
     """Report that STEP of RUN was done manually.
 
@@ -114,11 +174,13 @@ def mark_done_command(
     Output that does not show that the step is done is refused, and not stored.
     """
     file = read_evidence(evidence)
+    values = _read_set_options(outputs)
     home = Home.from_environment()
     with home.open() as store:
         run_id, step = find_step(store, run, step)
-        sent = mark_done(home, store, run_id, step, file, ActingPerson(name or home.user), reason)
-    return show_sent(sent, after_signal(sent.view), output_format, kind="mark-done")
+        person = ActingPerson(name or home.user)
+        sent = mark_done(home, store, run_id, step, file, person, reason, values)
+    return _show_override(sent, output_format, kind="mark-done")
 
 
 @click.command("resolve")
@@ -132,7 +194,7 @@ def mark_done_command(
     "outputs",
     multiple=True,
     metavar="NAME=VALUE",
-    help="With --found: an output that later steps need.",
+    help="With --found: an output that the run needs, and that drengine can't read back.",
 )
 @click.option("--as", "name", help="Who checked it; by default the current user.")
 @output.output_option
@@ -151,6 +213,9 @@ def resolve_command(
 
     --found: it took effect. drengine verifies that, and the run continues. --absent: it had no
     effect. The step starts again.
+
+    It also takes a command that ran before its step failed, and the outputs that a step lacks
+    although it was resolved or marked as done.
     """
     if found == absent:
         message = "not both; nothing was sent" if found else "or the other"
@@ -158,17 +223,25 @@ def resolve_command(
     home = Home.from_environment()
     with home.open() as store:
         run_id, step = find_step(store, run, step)
-        resolution = Resolution(found, reason, named_values("--set", outputs))
+        resolution = Resolution(found, reason, _read_set_options(outputs))
         sent, step_state = resolve(
             home, store, run_id, step, resolution, ActingPerson(name or home.user)
         )
-    if output_format == "text":
+    if output_format == "text" and not step_state.status.is_done:
         output.say(_describe_last_request(step_state))
     outcome = "found" if found else "absent"
     how = f"as {outcome.upper()}"
-    return show_sent(
-        sent, after_signal(sent.view), output_format, how=how, facts={"outcome": outcome}
-    )
+    notes = [f"⚠ {warning}" for warning in unknown_output_warnings(sent)]
+    return _show_override(sent, output_format, how=how, notes=notes, facts={"outcome": outcome})
+
+
+def _read_set_options(pairs: Sequence[str]) -> dict[str, str]:
+    """Parse `--set`, and refuse a pasted placeholder, which later steps would take as the value."""
+    values = named_values("--set", pairs)
+    for name, value in values.items():
+        if value == "VALUE":
+            raise click.UsageError(f"--set {name}=VALUE: put your own in the place of VALUE.")
+    return values
 
 
 def ask_for_outcomes(home: Home, view: RunView) -> bool:
@@ -184,7 +257,7 @@ def ask_for_outcomes(home: Home, view: RunView) -> bool:
                 continue
             heading = f"⚠ It is unknown whether this step took effect: {view.title(state, step.id)}"
             output.say_to_stderr(one_line(heading))
-            if resolution := _ask_for_outcome(step):
+            if resolution := _ask_for_outcome(view, run, step):
                 with home.open() as store:
                     sent, _ = resolve(
                         home, store, run, step.id, resolution, ActingPerson(home.user)
@@ -193,7 +266,7 @@ def ask_for_outcomes(home: Home, view: RunView) -> bool:
     return is_resolved
 
 
-def _ask_for_outcome(step: StepState) -> Resolution | None:
+def _ask_for_outcome(view: RunView, run: RunId, step: StepState) -> Resolution | None:
     """Ask whether a step's request took effect; None if the person wants to answer later.
 
     There is no default, because the run acts on a wrong answer.
@@ -210,7 +283,25 @@ def _ask_for_outcome(step: StepState) -> Resolution | None:
     outcome = click.prompt("Check it first. What did you find?", type=choices, err=True)
     if outcome == "later":
         return None
-    return Resolution(outcome == "found", ask("How do you know? This is for the report", str))
+    reason = ask("How do you know? This is for the report", str)
+    if outcome == "absent":
+        return Resolution(took_effect=False, reason=reason)
+    return Resolution(True, reason, _ask_for_outputs(view, outputs_to_set(view, run, step.id)))
+
+
+def _ask_for_outputs(view: RunView, outputs: Mapping[str, type]) -> dict[str, str]:
+    """Ask for the value of each output that the run needs."""
+
+    def read(name: str, text: str) -> str:
+        refuse_secrets(view, {name: text})
+        if read_output(text, outputs[name]) is None:
+            raise InputError(f"the output {name} must be {TYPE_NAMES[outputs[name]]}")
+        return text
+
+    return {
+        name: ask(f"The run needs its output {name}. Value", partial(read, name))
+        for name in outputs
+    }
 
 
 def _describe_last_request(step: StepState) -> str:

@@ -465,7 +465,7 @@ def _record_unknown_outcome(run: _RunSnapshot, step: Step, step_state: StepState
         "kind": "UnknownOutcome",
         "code": "DR-O001",
         "message": message,
-        "hint": resolve_hint(run.state.run, step.id),
+        "hint": resolve_hint(run.runbook, run.state, step),
         "exit_code": 12,
     }
     return _record(

@@ -28,7 +28,7 @@ from drengine.model.fast_replace import copy_with, overwrite_fields
 from drengine.model.findings import warnings_of
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
-from drengine.model.records import KIT_VERSION, Draft, Head, Record, RecordType
+from drengine.model.records import ADDED_OUTPUTS, KIT_VERSION, Draft, Head, Record, RecordType
 from drengine.model.run import (
     SECOND_PERSON,
     AbsentBy,
@@ -319,7 +319,7 @@ def _on_note(state: RunState, body: Body, record: Record) -> Changes:
     """Return what a note changes in the run's state; most notes change nothing.
 
     A note may add names that can't approve the run, record a new kit version, say that the holder
-    tag is being set on the target HSM, or attach a document to a delivery step.
+    tag is being set on the target HSM, add outputs to a step, or attach a document to a delivery.
     """
     if "begun_by" in body:
         return {"begun_by": state.begun_by.union(body["begun_by"])}
@@ -329,6 +329,9 @@ def _on_note(state: RunState, body: Body, record: Record) -> Changes:
     if "holder" in body:
         return {"marked_ms": record.at_ms}
     step = state.steps.get(str(body.get("step")))
+    if step is not None and ADDED_OUTPUTS in body:
+        outputs = {**step.outputs, **body[ADDED_OUTPUTS]}
+        return {"steps": {**state.steps, step.id: replace(step, outputs=outputs)}}
     if step is None or "attached" not in body:
         return {}
     return {"steps": {**state.steps, step.id: replace(step, **_attachment_changes(step, body))}}
@@ -493,6 +496,7 @@ def _on_step_skipped(step: StepState, body: Body, record: Record) -> Changes:
 def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
     """Apply a person's report that the step was done manually, with the evidence's digest."""
     return {
+        **_on_outputs(step, body, record),
         "effect": _effect_after_report(step),
         "is_overridden": True,
         "marked_by": record.actor,

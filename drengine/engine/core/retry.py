@@ -9,12 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.engine.core.overrides import missing_outputs
 from drengine.errors import AzureError, DrError, NotAuthorized
 from drengine.model.cloud import OperationState, OperationStatus, is_by_policy
 from drengine.model.findings import Findings
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import RunState, StepState, StepStatus, UndoStatus
-from drengine.model.runbook import RetryPolicy
+from drengine.model.runbook import RetryPolicy, Runbook, Step
+from drengine.runbook.needed_outputs import resolve_advice
 from drengine.shell import command
 
 FIRST_CHECK_MS: Final = 1_000
@@ -226,13 +228,10 @@ def findings_hint(run: RunId, findings: Findings) -> str:
     return resume_hint(run, " ".join(filter(None, advice)))
 
 
-def resolve_hint(run: RunId, step: str) -> str:
+def resolve_hint(runbook: Runbook, state: RunState, step: Step) -> str:
     """Return the hint for a request whose outcome is unknown."""
-    return command(
-        "Check in Azure, then: drengine resolve {} {} --reason TEXT   # and --found or --absent",
-        run,
-        step,
-    )
+    commands = resolve_advice(state.run, step.id, missing_outputs(runbook, state, step))
+    return f"Check in Azure, then:\n{commands}"
 
 
 def patience_field(code: str, status: int = 0, *, transient: bool = False) -> dict[str, int]:

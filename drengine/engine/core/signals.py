@@ -14,16 +14,33 @@ from typing import Any, Final
 
 from drengine.engine.core.fold import preview
 from drengine.engine.core.optional_commands import is_own_action, manual_task_outputs
+from drengine.engine.core.overrides import (
+    is_stuck_after_command,
+    missing_outputs,
+    outputs_to_add,
+    settable_outputs,
+    unread_outputs,
+)
+from drengine.engine.core.retry import resume_hint
 from drengine.engine.core.rollback import rejection_rolls_back
-from drengine.errors import GuardError
-from drengine.model.canonical import JsonObject
+from drengine.errors import GuardError, UnknownOutcome
+from drengine.model.canonical import Json, JsonObject
 from drengine.model.findings import Findings
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED, TIMES
-from drengine.model.records import Draft, RecordType, Signal
+from drengine.model.records import ADDED_OUTPUTS, Draft, RecordType, Signal
 from drengine.model.run import REJECTED, Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
 from drengine.runbook.graph import upstream
+from drengine.runbook.input_types import looks_secret
+from drengine.runbook.needed_outputs import (
+    TYPE_NAMES,
+    OutputTypes,
+    found_command,
+    mark_done_command,
+    read_output,
+)
+from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.shell import command
 
 NOTES: Final = ("note", "incident")
@@ -128,6 +145,25 @@ class _StepSignal:
     ) -> AcceptedSignal:
         """Accept the signal as a record about the step, which follows the records in `before`."""
         return AcceptedSignal(kind, {"step": self.step_state.id, **body}, before)
+
+    @property
+    def given_texts(self) -> dict[str, str]:
+        """The values of `--set`, by name."""
+        given = self.signal.body.get("outputs")
+        if not isinstance(given, Mapping):
+            return {}
+        return {str(name): str(text) for name, text in given.items()}
+
+    @property
+    def settable_outputs(self) -> OutputTypes:
+        """The step's outputs that a person may give."""
+        return self.outputs(lambda runbook, _, step: settable_outputs(runbook, step))
+
+    def outputs(self, select: Callable[[Runbook, RunState, Step], OutputTypes]) -> OutputTypes:
+        """Return the step's outputs that `select` chooses; none if the runbook can't be read."""
+        if self.runbook is None or self.step is None:
+            return {}
+        return select(self.runbook, self.state, self.step)
 
     def ignore_for_status(self, *expected: StepStatus) -> IgnoredSignal:
         """Return why the signal is ignored: the step's status is not one of `expected`.
@@ -530,12 +566,18 @@ def _steps_after_delivery(
 def _judge_resolution(incoming: _StepSignal) -> Judgement:
     """Accept a person's report of whether a request with an unknown outcome took effect.
 
-    It is ignored if the step's outcome is not unknown now, or the report is about an earlier
-    request.
+    A command that may have run can also be resolved after its step has failed or was refused. A
+    step that succeeded on a person's report can still get the outputs that later steps miss.
+
+    It is ignored for any other step, if it is about an earlier request, or if it lacks an output.
     """
     step_state = incoming.step_state
+    step = incoming.step
     report = incoming.signal.body
-    if step_state.status is not StepStatus.UNKNOWN:
+    if report.get("found") and (lacking := incoming.outputs(outputs_to_add)):
+        return _judge_added_outputs(incoming, lacking)
+    is_stuck = step is not None and is_stuck_after_command(step, step_state)
+    if step_state.status is not StepStatus.UNKNOWN and not is_stuck:
         return incoming.ignore_for_status(StepStatus.UNKNOWN)
     if report.get("unknown_seq", step_state.unknown_seq) != step_state.unknown_seq:
         return IgnoredSignal(
@@ -543,11 +585,86 @@ def _judge_resolution(incoming: _StepSignal) -> Judgement:
             f" is unknown now is that before record {step_state.unknown_seq}"
         )
     reason = report.get("reason", "")
-    if report.get("found"):
-        return incoming.accept(
-            RecordType.OUTCOME_FOUND, reason=reason, outputs=report.get("outputs", {})
-        )
-    return incoming.accept(RecordType.OUTCOME_ABSENT, reason=reason)
+    before = _back_to_unknown(incoming) if is_stuck else ()
+    if not report.get("found"):
+        return incoming.accept(RecordType.OUTCOME_ABSENT, *before, reason=reason)
+    if refusal := _refuse_outputs(incoming, incoming.outputs(missing_outputs)):
+        return refusal
+    outputs = _given_outputs(incoming)
+    return incoming.accept(RecordType.OUTCOME_FOUND, *before, reason=reason, outputs=outputs)
+
+
+def _back_to_unknown(incoming: _StepSignal) -> tuple[tuple[RecordType, JsonObject], ...]:
+    """Return the records that take a failed or refused step to an unknown outcome.
+
+    They follow the step's lifecycle as every release knows it, so each can read the journal.
+    """
+    step_id = incoming.step_state.id
+    why = "the step stopped, but its command may have done its work"
+    unknown = UnknownOutcome(why, hint=command("drengine status {}", root_of(incoming.state.run)))
+    return (
+        (RecordType.DOUBT_RAISED, {"step": step_id, "why": why}),
+        (RecordType.OUTCOME_UNKNOWN, {"step": step_id, "error": unknown.to_json()}),
+    )
+
+
+def _judge_added_outputs(incoming: _StepSignal, lacking: OutputTypes) -> Judgement:
+    """Accept the outputs that a finished step lacks. Those that it has may be in use, and stay."""
+    if refusal := _refuse_outputs(incoming, lacking):
+        return refusal
+    outputs = _given_outputs(incoming)
+    for name, value in outputs.items():
+        if name not in lacking and incoming.step_state.outputs.get(name) != value:
+            why = f"{incoming.step_state.id} has succeeded, and takes only {', '.join(lacking)}"
+            return IgnoredSignal(why, hint=_command_with_outputs(incoming, lacking))
+    reason = incoming.signal.body.get("reason", "")
+    why = f"{incoming.signal.actor} gave the missing outputs {', '.join(lacking)}"
+    return incoming.accept(RecordType.NOTE, why=why, reason=reason, **{ADDED_OUTPUTS: outputs})
+
+
+def _given_outputs(incoming: _StepSignal) -> dict[str, Json]:
+    """Return the values of `--set`; each has the type of its output, if it can be read as that."""
+    types = incoming.settable_outputs
+    outputs: dict[str, Json] = {}
+    for name, text in incoming.given_texts.items():
+        value = read_output(text, types.get(name, str))
+        outputs[name] = text if value is None else value
+    return outputs
+
+
+def _refuse_outputs(incoming: _StepSignal, required: OutputTypes) -> IgnoredSignal | None:
+    """Refuse a report that lacks a required output, or has a value that the step can't take."""
+    why = _why_outputs_refused(incoming, required)
+    return IgnoredSignal(why, hint=_command_with_outputs(incoming, required)) if why else None
+
+
+def _why_outputs_refused(incoming: _StepSignal, required: OutputTypes) -> str:
+    """Return what is wrong with the values of `--set`; empty if nothing is. It quotes no value."""
+    step_id = incoming.step_state.id
+    given = incoming.given_texts
+    settable = incoming.settable_outputs
+    missing = [name for name in required if name not in given]
+    # `resolve` has always taken any output. `mark-done` applies to steps that haven't begun, where
+    # other names could make the engine believe that it has done something.
+    is_strict = incoming.signal.kind == "mark"
+    for name, text in given.items():
+        if looks_secret(f"{name}={text}"):
+            return "a value of --set looks like a secret, which a journal must not hold"
+        if name not in settable:
+            if is_strict or missing:
+                suggestion = did_you_mean(name, settable)
+                return f"{quote_text(name)} is not an output of {step_id} to set{suggestion}"
+        elif (is_strict or name in required) and read_output(text, settable[name]) is None:
+            return f"the output {name} must be {TYPE_NAMES[settable[name]]}"
+    if missing:
+        return f"the run needs outputs of {step_id} that drengine can't read: {', '.join(missing)}"
+    return ""
+
+
+def _command_with_outputs(incoming: _StepSignal, outputs: OutputTypes) -> str:
+    """Return the command that sends this kind of signal, with `--set` for these outputs."""
+    build = mark_done_command if incoming.signal.kind == "mark" else found_command
+    return str(build(incoming.state.run, incoming.step_state.id, outputs))
 
 
 def _judge_skip(incoming: _StepSignal) -> Judgement:
@@ -595,10 +712,10 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
     """Accept a report that a step was done manually.
 
     The engine then reads the result back. If that fails, a second person can confirm the report by
-    submitting the same evidence.
+    submitting the same evidence, and no other value for an output.
 
-    The report is ignored for a gate or a delivery, and unless the step is pending, failed, refused
-    or of unknown outcome.
+    The report is ignored for a gate or a delivery, if it lacks an output, and unless the step is
+    pending, failed, refused or of unknown outcome.
     """
     step_state = incoming.step_state
     report = incoming.signal.body
@@ -616,12 +733,38 @@ def _judge_mark_done(incoming: _StepSignal) -> Judgement:
         return IgnoredSignal(_why_only_people(step_state.id), Reason.ATTEMPT)
     if refusal := _refuse_ending_clean_up(incoming):
         return refusal
-    body = {"evidence": str(report.get("evidence")), "reason": report.get("reason", "")}
-    is_second_person = step_state.marked_by not in ("", incoming.signal.actor)
-    has_same_evidence = step_state.marked_evidence == body["evidence"]
-    if is_second_person and has_same_evidence and step_state.status is not StepStatus.PENDING:
-        return incoming.accept(RecordType.STEP_ATTESTED, **body, first=step_state.marked_by)
-    return incoming.accept(RecordType.STEP_MARKED, **body)
+    body: dict[str, object] = {
+        "evidence": str(report.get("evidence")),
+        "reason": report.get("reason", ""),
+    }
+    if outputs := _given_outputs(incoming):
+        body["outputs"] = outputs
+    if not _confirms_mark(incoming, outputs):
+        refusal = _refuse_outputs(incoming, incoming.outputs(missing_outputs))
+        return refusal or incoming.accept(RecordType.STEP_MARKED, **body)
+    # No verification follows a confirmation, so nothing is read back.
+    required = incoming.outputs(unread_outputs)
+    reserved = [name for name in required if name not in incoming.settable_outputs]
+    if reserved:
+        return IgnoredSignal(
+            f"later steps need outputs of {step_state.id} that only drengine can produce:"
+            f" {', '.join(reserved)}",
+            hint=resume_hint(incoming.state.run),
+        )
+    refusal = _refuse_outputs(incoming, required)
+    return refusal or incoming.accept(RecordType.STEP_ATTESTED, **body, first=step_state.marked_by)
+
+
+def _confirms_mark(incoming: _StepSignal, outputs: JsonObject) -> bool:
+    """Whether a second person reports the same as the one who has marked the step as done."""
+    step_state = incoming.step_state
+    if step_state.status is StepStatus.PENDING:
+        return False
+    if step_state.marked_by in ("", incoming.signal.actor):
+        return False
+    if step_state.marked_evidence != str(incoming.signal.body.get("evidence")):
+        return False
+    return all(step_state.outputs.get(name, value) == value for name, value in outputs.items())
 
 
 def _refuse_ending_clean_up(incoming: _StepSignal) -> IgnoredSignal | None:

@@ -368,3 +368,12 @@ def test_a_rollback_says_that_what_a_command_did_stays(commanding, file):
     step = told(small, "rollback", reason="given up").state.steps["change"]
     assert (step.undo, "what the command did stays" in step.detail) == (UndoStatus.KEPT, True)
     assert file.read_text() == "x"
+
+
+def test_a_command_that_did_not_print_its_output_is_resolved_as_advised(commanding, file):
+    small = commanding(run=[*PYTHON, SWITCH, str(file)], outputs=["ticket"])
+    advised = f"drengine resolve {RUN} change --found --set ticket=VALUE --reason TEXT"
+    assert advised in small.step.error["hint"]
+    assert advised in small.step.error["hint"], "also after a resume"
+    step = told(small, "resolve", found=True, outputs={"ticket": "42"}).state.steps["change"]
+    assert (step.status, step.outputs["ticket"], file.read_text()) == (S.SUCCEEDED, "42", "x")

@@ -357,7 +357,7 @@ def answer_is_lost(small: Small) -> None:
         (looking_cannot_tell, RESUME),
         (
             answer_is_lost,
-            f"drengine resolve {RUN} change --reason TEXT   # and --found or --absent",
+            f"resolve {RUN} change --absent --reason TEXT   # only if you saw that it had no effect",
         ),
     ],
 )

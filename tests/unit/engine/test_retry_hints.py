@@ -15,7 +15,6 @@ from drengine.engine.core.retry import (
     error_body,
     findings_hint,
     patience_field,
-    resolve_hint,
 )
 from drengine.errors import AzureError, GuardError
 from drengine.model.findings import block, ok
@@ -70,8 +69,3 @@ def test_busy_sql_is_waited_for_as_a_response_and_as_a_failed_operation(code):
     response = error_body(AzureError("busy", status=409, service_code=code), CHILD)
     assert (response["transient"], response["patience_ms"]) == (True, OTHER_OPERATION_MS)
     assert patience_field(code) == {"patience_ms": OTHER_OPERATION_MS}
-
-
-def test_an_unknown_outcome_is_resolved_in_the_run_that_has_the_step():
-    command = f"drengine resolve {CHILD} change --reason TEXT   # and --found or --absent"
-    assert resolve_hint(CHILD, "change").endswith(command)
