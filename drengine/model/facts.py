@@ -305,6 +305,28 @@ class DeviationFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class OverrideFacts:
+    """What a person decided about a step with `skip`, `mark-done` or `resolve`.
+
+    Attributes:
+        outputs: the values that they gave with `--set`.
+        evidence: the SHA-256 of the file that shows that the step was done; else empty.
+        first: who marked the step as done, if this person is the second; else empty.
+    """
+
+    kind: str
+    run: str
+    step: str
+    seq: int
+    at: Moment
+    actor: str
+    reason: str
+    outputs: JsonObject
+    evidence: str
+    first: str
+
+
+@dataclass(frozen=True, slots=True)
 class KeyFacts:
     """One key version of the inventory, compared with the recovered HSM."""
 
@@ -504,6 +526,7 @@ class EvidenceFacts:
         objectives_by: who set the objectives, according to the person who planned the run.
         key_lost_ms: when the first database lost its key, according to the instances' activity log.
         notes: what people noted, in order.
+        overrides: the steps that people skipped, marked as done or resolved, in order.
         keys_gone: key versions of the inventory that a newer backup lacks.
         users: what the search for consumers found after the switch; None if there was no search.
         lost_copies: the databases of secondaries that need reseeding, as `instance/database`.
@@ -566,6 +589,7 @@ class EvidenceFacts:
     protection: ProtectionFacts | None = None
     lost_listeners: tuple[LostListener, ...] = ()
     without_partner: tuple[str, ...] = ()
+    overrides: tuple[OverrideFacts, ...] = ()
 
     @property
     def steps(self) -> list[StepFacts]:

@@ -62,6 +62,7 @@ from drengine.model.facts import (
     KeyFacts,
     LeftFacts,
     Moment,
+    OverrideFacts,
     RunFacts,
 )
 from drengine.model.incident import NoteFacts
@@ -214,6 +215,7 @@ class FactCollector:
             missing_instances=missing_instances(traces),
             protection=protection_in(root.state, self._load),
             notes=notes_of(traces),
+            overrides=overrides_of(traces),
         )
         return replace(facts, limits=limits_of(facts))
 
@@ -263,6 +265,12 @@ def deviations_of(
         deviations += trace.deviations.recorded
     deviations.sort(key=lambda deviation: (deviation.at.at_ms, deviation.run, deviation.seq))
     return tuple(replace(deviation, level=level_of(deviation)) for deviation in deviations)
+
+
+def overrides_of(traces: Sequence[ChainTrace]) -> tuple[OverrideFacts, ...]:
+    """Return the overrides of all chains, oldest first."""
+    overrides = (override for trace in traces for override in trace.overrides)
+    return tuple(sorted(overrides, key=lambda override: override.at.at_ms))
 
 
 def notes_of(traces: Sequence[ChainTrace]) -> tuple[NoteFacts, ...]:

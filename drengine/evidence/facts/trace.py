@@ -27,6 +27,7 @@ from drengine.evidence.facts.json_fields import (
     text,
     texts,
 )
+from drengine.evidence.facts.overrides import read_override
 from drengine.evidence.facts.planned import Outline, outline_of
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import (
@@ -37,6 +38,7 @@ from drengine.model.facts import (
     FindingFacts,
     LeftFacts,
     Moment,
+    OverrideFacts,
     RequestFacts,
     RunFacts,
     Share,
@@ -236,6 +238,7 @@ class ChainTrace:
         self.steps: dict[str, StepTrace] = {}
         self.time_notes: dict[str, Record] = {}  # a field of `TIMES` -> the last note that has it
         self.notes: list[NoteFacts] = []
+        self.overrides: list[OverrideFacts] = []
         self.clocks = ClockLog()
         self.key_lost_ms: int | None = None  # when SQL first lost the key, by its activity log
         self.outages: list[DatabaseLook] = []  # what guards saw before any proof
@@ -348,6 +351,8 @@ class ChainTrace:
             self.database_evidence.append((moment(record), evidence))
         if record.type is R.NOTE:
             self._note_annotations(record)
+        if override := read_override(record):
+            self.overrides.append(override)
         self._note_key_loss(record)
         trace = self.steps.get(text(record.body.get("step")))
         if trace is not None:
