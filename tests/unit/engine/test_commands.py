@@ -122,11 +122,14 @@ def test_after_a_crash_the_stored_result_gives_the_outputs(commanding, file, has
     assert (step.status, step.outputs["record"], file.read_text()) == (S.SUCCEEDED, "a-1", "x")
 
 
-def test_after_a_crash_a_person_sees_how_the_command_failed_and_keeps_its_outputs(commanding):
-    small = commanding(Dying, run=["sh", "-c", "echo record=a-1; exit 7"], outputs=["record"])
+def test_after_a_crash_a_person_sees_how_the_command_failed_and_keeps_its_outputs(commanding, file):
+    file.write_text("exit 3")
+    run = ["sh", "-c", 'echo "exit 1" > "$0"; echo record=a-1; exit 7', str(file)]
+    small = commanding(Dying, run=run, check=["sh", str(file)], outputs=["record"])
     crash(small)
     step = small.step
     assert (step.status, "exit code 7" in step.error["message"]) == (S.UNKNOWN, True)
+    file.write_text("exit 0")
     step = told(small, "resolve", found=True, reason="looked").state.steps["change"]
     assert (step.status, step.outputs["record"]) == (S.SUCCEEDED, "a-1")
 
