@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -138,13 +138,28 @@ def ask_into(variable: str) -> str:
     return f"export {variable}=… (a leading space keeps it out of the shell history)"
 
 
-def new_version_command(hsm: str, key: str, expires: str = "") -> str:
-    """Return the command that gives an RSA key of an HSM a new version.
+def new_version_command(
+    hsm: str,
+    key: str,
+    expires: str = "",
+    operations: Sequence[str] = (),
+    *,
+    kind: str = "RSA-HSM",
+    bits: int = 3072,
+    curve: str = "",
+) -> str:
+    """Return the command that gives a key of an HSM a new version, by default one for SQL.
 
     `az keyvault key rotate` takes only a key that has a rotation policy.
     """
-    text = "az keyvault key create --hsm-name {} -n {} --kty RSA-HSM --size 3072"
-    return command(text, hsm, key) + expires_option(expires)
+    create = command("az keyvault key create --hsm-name {} -n {} --kty {}", hsm, key, kind)
+    size = command(" --curve {}", curve) if curve else command(" --size {}", bits)
+    return create + size + operations_option(operations) + expires_option(expires)
+
+
+def operations_option(operations: Sequence[str]) -> str:
+    """Return the option of `az keyvault key create` that limits a key's operations, if any."""
+    return command(" --ops" + " {}" * len(operations), *operations) if operations else ""
 
 
 def expires_option(expires: str) -> str:

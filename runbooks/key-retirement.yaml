@@ -83,8 +83,8 @@ steps:
     when: "${inputs.compromised}"
     gate:
       roles: [security-officer]
-      facts: [retiring]
-      rules: [key-state, stopped, other-users]
+      facts: [retiring, new-version]
+      rules: [key-state, stopped, other-users, new-version]
       ask: >-
         Create a new version of ${inputs.key} in ${inputs.hsm}, and make it the protector of each
         instance that uses an old one? First remove the roles of whoever misused the key: they also

@@ -25,7 +25,9 @@ inputs:
   key_type:
     type: string
     choices: [RSA, RSA-HSM]
-    description: RSA-HSM needs vaults of the Premium tier
+    description: >-
+      must be given if the protector is RSA-HSM, because RSA is a software key; RSA-HSM needs vaults
+      of the Premium tier
     default: RSA
   key_size:
     type: string
@@ -45,6 +47,8 @@ discovery:
       second_vault: "${inputs.second_vault}"
       failover_group: "${inputs.failover_group}"
       new_key: "${inputs.new_key}"
+      key_type: "${inputs.key_type}"
+      key_size: "${inputs.key_size}"
 
 phases:
   approve: Approve the new key
@@ -58,8 +62,8 @@ steps:
     phase: approve
     gate:
       roles: [security-officer]
-      facts: [vault-pair]
-      rules: [vault-pair, vault-protection, vault-names]
+      facts: [vault-pair, new-key]
+      rules: [vault-pair, vault-protection, vault-names, new-key, vault-old-keys]
       ask: >-
         Create the key ${inputs.new_key}, and make it the TDE protector of ${inputs.failover_group}? The
         old keys must be kept as long as the oldest backup.

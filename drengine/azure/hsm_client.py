@@ -321,6 +321,7 @@ def parse_key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -
         recovery_level=str(attributes.get("recoveryLevel") or ""),
         tags=dict(bundle.get("tags") or {}),
         external=external if external or has_external else None,
+        exportable=bool(attributes.get("exportable")),
     )
 
 

@@ -28,6 +28,7 @@ from drengine.azure.pipeline import Pipeline, conflicts_as_transient
 from drengine.azure.versions import HSM, is_since
 from drengine.errors import AzureError, InputFileError, UnknownOutcome
 from drengine.model.cloud import (
+    LARGEST_AES_BITS,
     KeyVersion,
     Operation,
     OperationKind,
@@ -215,13 +216,21 @@ class AzureHsmData:
             f"creating the key {key} of {self._uri}", lambda: self.client.send_request(request)
         )
 
-    async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
-        """Create a version of an RSA key with the type, size, operations and tags of the newest.
+    async def add_version(
+        self, newest: KeyVersion, expires: int | None, *, min_bits: int = 0
+    ) -> None:
+        """Create a version of a key with the type, size or curve, operations and tags of `newest`.
 
         POST rotate is not used, because it needs a rotation policy. Source: "Configure key
         autorotation in Azure Key Vault Managed HSM".
         """
-        parameters = {"kty": newest.kty, "key_size": newest.bits, "key_ops": list(newest.key_ops)}
+        parameters: dict[str, Any] = {"kty": newest.kty, "key_ops": list(newest.key_ops)}
+        if newest.crv:
+            parameters["crv"] = newest.crv
+        elif newest.kty.startswith("oct"):
+            parameters["key_size"] = LARGEST_AES_BITS
+        else:
+            parameters["key_size"] = max(newest.bits, min_bits)
         body = {**parameters, "tags": newest.tags, **hsm_client.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{newest.name}/create", json=body)
         what = f"making a new version of the key {newest.name} of {self._uri}"

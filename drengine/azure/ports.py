@@ -443,12 +443,15 @@ class HsmData(Protocol):
             expires: epoch seconds; None for never.
         """
 
-    async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
-        """Create a new version of an RSA key with the type, size, operations and tags of `newest`.
+    async def add_version(
+        self, newest: KeyVersion, expires: int | None, *, min_bits: int = 0
+    ) -> None:
+        """Create a version of a key with the type, size or curve, operations and tags of `newest`.
 
         Parameters:
             newest: the key's newest version, with its public part.
             expires: epoch seconds; None for never.
+            min_bits: the size of an RSA key, if `newest` is smaller.
         """
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:
@@ -591,12 +594,14 @@ class Vaults(Protocol):
         tags: Mapping[str, str],
         *,
         expires: int | None,
+        operations: Sequence[str] = (),
     ) -> None:
         """Create an RSA key of `size` bits or, if the name is taken, a new version of that key.
 
         Parameters:
             kind: `RSA` or `RSA-HSM`.
             expires: epoch seconds; None for never.
+            operations: the permitted key operations. Without any, Azure permits all.
         """
 
     async def put_copy(self, source: Vault, target: Vault, key: str) -> None:

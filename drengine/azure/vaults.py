@@ -166,9 +166,12 @@ class KeyVaults:
         tags: Mapping[str, str],
         *,
         expires: int | None,
+        operations: Sequence[str] = (),
     ) -> None:
         client = self._client(vault)
         body = {"kty": kind, "key_size": size, "tags": dict(tags), **expiry_body(expires)}
+        if operations:
+            body["key_ops"] = list(operations)
         request = HttpRequest("POST", f"/keys/{quote(key)}/create?{_KEYS_API}", json=body)
         await self._pipeline.send(
             f"creating the key {key} in the vault {vault.name}",

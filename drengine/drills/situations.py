@@ -424,7 +424,7 @@ SITUATIONS: Final[dict[str, Situation]] = {
     ),
     "keyvault-pair-rotate": Situation(
         "rotate the key that two Key Vaults hold",
-        inputs=lambda _: {**_VAULT_PAIR_INPUTS, "new_key": "tde-2026"},
+        inputs=lambda _: {**_VAULT_PAIR_INPUTS, "new_key": "tde-2026", "key_type": "RSA-HSM"},
         estate=_estate_of_vaults(is_copied=True),
     ),
 }

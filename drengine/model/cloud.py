@@ -280,6 +280,7 @@ class KeyVersion(Fact):
         created, updated, nbf, exp: epoch seconds, None if unset.
         external: id of the key outside Azure that it represents, empty for any other key, None
             if the HSM's API version does not return it.
+        exportable: whether the private key can be released to a trusted environment.
     """
 
     name: str
@@ -300,6 +301,13 @@ class KeyVersion(Fact):
     recovery_level: str = ""
     tags: dict[str, str] = field(default_factory=dict)
     external: str | None = ""
+    exportable: bool = field(default=False, compare=False)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without `exportable`, which inventories and approved facts lack."""
+        document = asdict(self)
+        del document["exportable"]
+        return document
 
     @property
     def bits(self) -> int:
@@ -324,6 +332,9 @@ def key_entry(key: KeyVersion) -> KeyEntry:
     """Return the full entry, as opposed to a short one, that an inventory has for a key version."""
     return cast("KeyEntry", key.to_json())
 
+
+LARGEST_AES_BITS: Final = 256
+"""The size of a new version of an AES key. Azure doesn't show the size of an existing one."""
 
 DEFAULT_VALIDITY_SECONDS: Final = 365 * 86_400
 """The validity period of a new key if no earlier key shows one.

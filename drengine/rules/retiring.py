@@ -21,10 +21,11 @@ _ROTATION: Final = f"{DOCS}azure-sql/database/transparent-data-encryption-byok-k
 
 
 def _format_new_version(ctx: RuleContext, key: str) -> str:
-    """Return the command that creates a version with the same validity period as the newest."""
-    validity_seconds = ctx.plan.get("retiring", {}).get("validity_seconds")
-    expires = expiry_text(validity_seconds, ctx.now_ms)
-    return new_version_command(str(ctx.inputs["target_hsm"]), key, expires)
+    """Return the command that creates a version with the newest one's operations and validity."""
+    plan = ctx.plan.get("retiring", {})
+    expires = expiry_text(plan.get("validity_seconds"), ctx.now_ms)
+    operations = plan.get("operations", ())
+    return new_version_command(str(ctx.inputs["target_hsm"]), key, expires, operations)
 
 
 def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -69,6 +70,10 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
             " one"
         )
         findings.append(block(rule, text, "Bring them back first."))
+    if unrelated := use.get("unrelated"):
+        text = f"inaccessible for lack of another key, and ignored: {format_names(unrelated)}"
+        advice = "The run can't see whether their logs also need this key."
+        findings.append(warn(rule, text, advice))
     if newer := use["newer"]:
         text = (
             f"the key {use['key']} has a version that the plan does not know: {format_names(newer)}"

@@ -8,6 +8,7 @@ from typing import Final
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import SQL_KEY_BITS
 from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.key_properties import is_hsm_protected
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -75,7 +76,7 @@ def _tier_findings(pair: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
     kinds = [key["kind"] for key in pair["keys"]]
     if pair["new_key"]:
         kinds = [str(ctx.inputs.get("key_type") or "")]
-    if not any(kind.endswith("-HSM") for kind in kinds):
+    if not any(is_hsm_protected(kind) for kind in kinds):
         return
     for vault in pair["vaults"]:
         if not vault["premium"]:
@@ -155,6 +156,34 @@ def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:
     return tuple(findings) or (ok("vault-names", f"{second} can take every key"),)
 
 
+def old_keys_are_copied(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The second vault has the keys that the group has linked: logs and backups need them."""
+    # Only warns, because a rotation is the remedy for a key that can't be copied.
+    del ctx
+    rule = "vault-old-keys"
+    first, second = (vault["name"] for vault in facts[_FACT]["vaults"])
+    findings = []
+    for key in facts[_FACT]["keys"]:
+        name, state = key["name"], key["in_second"]
+        if state == "equal":
+            continue
+        if state == "absent":
+            text = f"{second} lacks the older key {name}"
+            advice = "Copy it with the runbook keyvault-pair-clone."
+        elif state == "no source":
+            text = f"{first} lacks the older key {name}"
+            advice = "Recover it there, or copy it with keyvault-pair-clone."
+        elif state == "deleted":
+            text = f"{second} has only a deleted key {name}"
+            advice = command("az keyvault key recover --vault-name {} -n {}", second, name)
+        else:
+            text = f"{second} {_NAME_CONFLICTS[state].format(name)}"
+            advice = f"No backup can be restored over it: keep the key in {first}."
+        text += ", so logs and backups that need it depend on one vault"
+        findings.append(warn(rule, text, advice))
+    return tuple(findings) or (ok(rule, f"{second} lacks no older key that the group has linked"),)
+
+
 RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "vault-pair",
@@ -173,4 +202,7 @@ RULES: Final[tuple[Rule, ...]] = (
     ),
     rule_of("vault-keys", "SQL can use the keys", (_FACT,), SQL_KEYS, keys_are_usable),
     rule_of("vault-names", "No other key has the name", (_FACT,), _BACKUPS, names_are_free),
+    rule_of(
+        "vault-old-keys", "Both vaults have the older keys", (_FACT,), SQL_KEYS, old_keys_are_copied
+    ),
 )

@@ -32,6 +32,7 @@ class Branch:
             None if there is no such `foreach`.
         irreversible: step id -> why its action can't be undone.
         derived: what the plan says about steps in addition to the runbook's text.
+        chosen: the inputs that were given, or whose default an extension has set.
     """
 
     runbook: Runbook
@@ -45,6 +46,7 @@ class Branch:
     item_inputs: list[dict[str, Json]] | None = None
     irreversible: dict[str, IrreversibleAction] = field(default_factory=dict)
     derived: tuple[DerivedStep, ...] = ()
+    chosen: frozenset[str] = frozenset()
 
     def to_part(self) -> PlanPart:
         """Return the branch and its children in the form that the plan stores."""
@@ -83,6 +85,11 @@ class Branch:
                 return name in self.deferred
             case _:
                 return bool(variable) and path[0] == variable
+
+    def uses_default(self, value: Json) -> bool:
+        """Return whether `value` refers to an input that no one has chosen."""
+        names = {path[1] for path in references_in(value) if path[0] == "inputs" and path[1:]}
+        return not {self.runbook.name_of(name) for name in names} <= self.chosen
 
     def value(self, value: Json, where: str, extra: Mapping[str, Json] | None = None) -> Json:
         """Evaluate the expressions in `value` at plan time.

@@ -15,7 +15,7 @@ from typing import Final
 
 from drengine.errors import ExpressionError, InputError, LimitExceeded
 from drengine.model.canonical import Json, JsonObject, plain
-from drengine.model.catalogue import Catalogue
+from drengine.model.catalogue import DEFAULTED, Catalogue
 from drengine.model.gather import gather
 from drengine.model.ids import RunId, child_id
 from drengine.model.plan import CloudIdentity, DerivedStep, Plan, with_derived
@@ -142,7 +142,8 @@ class _PlanBuilder:
             written=written,
         )
         scope: dict[str, Json] = {"inputs": inputs, "run": {"class": str(self.run_class)}}
-        branch = Branch(runbook, inputs, deferred, scope)
+        chosen = {name for name, value in given.items() if value is not None} | {*runbook.defaults}
+        branch = Branch(runbook, inputs, deferred, scope, chosen=frozenset(chosen))
         await self._discover(branch)
         branch.discovery.update(results_by_standard_name(runbook, branch.discovery))
         for step in runbook.steps:
@@ -248,9 +249,12 @@ class _PlanBuilder:
             return None
         parameters = branch.value(dict(discovery.with_), f"`with` of {where}")
         declared = self.catalogue.discoveries.get(discovery.source, ())
-        response = await self.discover(
-            discovery.source, typed_values(declared, _as_object(parameters), where)
-        )
+        values = typed_values(declared, _as_object(parameters), where)
+        if DEFAULTED in declared:
+            values[DEFAULTED.name] = [
+                name for name, value in discovery.with_.items() if branch.uses_default(value)
+            ]
+        response = await self.discover(discovery.source, values)
         try:
             frozen = plain(response, _RESULT_DEPTH)
         except ValueError as error:

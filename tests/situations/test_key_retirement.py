@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -52,11 +53,11 @@ def test_a_database_that_is_lost_without_the_key_gets_it_back_and_the_run_stops(
 def retire(hold, monkeypatch):
     """Return a function that holds the drill with other inputs."""
 
-    def held(**inputs: Any) -> Any:
+    def held(trouble: Any = bool, **inputs: Any) -> Any:
         usual = SITUATIONS[RUNBOOK]
         changed = replace(usual, inputs=lambda values: {**usual.inputs(values), **inputs})
         monkeypatch.setitem(SITUATIONS, RUNBOOK, changed)
-        return hold(RUNBOOK, enforce_recovery_level=False)
+        return hold(RUNBOOK, trouble, enforce_recovery_level=False)
 
     return held
 
@@ -98,3 +99,22 @@ def test_a_compromised_key_gets_a_new_version_everywhere_before_the_old_ones_are
         *["sql.key.unlink"] * 6,
         *["hsm.key.update"] * 3,
     ]
+
+
+@pytest.mark.situations
+def test_a_compromised_key_stays_disabled_although_other_databases_lack_another_key(retire):
+    def disable_another_key(lab: Path) -> None:
+        commands.disaster(lab, "key-disabled", "sqlmi-tde-hr")
+        commands.set_clock(lab, advance_seconds=600)  # to the instance's next key check
+        for _ in range(300):
+            if any(call["effect"] == "sql.database.inaccessible" for call in commands.log(lab)):
+                return
+            time.sleep(0.1)
+        pytest.fail("no database became inaccessible")
+
+    result, sent = retire(disable_another_key, versions=["all"], compromised=True)
+    assert (result.exit_code, result.verdict) == (0, "finished")
+    assert sent.count("sql.key.link") == 2, "the new version only"
+    facts = json.loads((result.evidence / "facts.json").read_bytes())
+    findings = [found["message"] for gate in facts["gates"] for found in gate["findings"]]
+    assert any("another key" in text and "sqlmi-c/hr" in text for text in findings)

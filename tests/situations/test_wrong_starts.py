@@ -181,7 +181,7 @@ def given(place: Place, runbook: str, **changed: str) -> dict[str, str]:
         "mhsm-region-extend": {"hsm": NEW},
         "key-retirement": {"hsm": NEW, "key": "sqlmi-tde-hr", "versions": "all"},
         "keyvault-pair-clone": pair,
-        "keyvault-pair-rotate": pair | {"new_key": "tde-2027"},
+        "keyvault-pair-rotate": pair | {"new_key": "tde-2027", "key_type": "RSA-HSM"},
     }
     return own[runbook] | changed
 

@@ -51,6 +51,7 @@ class Keys:
         self.there = list(keys)
         self.roles: list[RoleAssignment] = []
         self.error: Exception | None = None
+        self.min_bits = 0
 
     def allow(self, principal: str, scope: str = "/keys") -> None:
         self.roles.append(RoleAssignment(principal, scope, CRYPTO_USER, principal))
@@ -81,7 +82,8 @@ class Keys:
     async def enable_key(self, key: str, number: str, *, enabled: bool) -> None:
         self._change(key, number, enabled=enabled)
 
-    async def add_version(self, newest: KeyVersion, expires: int | None) -> None:
+    async def add_version(self, newest: KeyVersion, expires: int | None, *, min_bits: int) -> None:
+        self.min_bits = min_bits
         self.there.append(replace(newest, version="new", exp=expires))
 
     async def put_key_tags(self, key: str, number: str, tags: Any) -> None:

@@ -17,9 +17,8 @@ from drengine.actions.action import (
 from drengine.actions.backups.living import read_existing_hsm
 from drengine.actions.key_use.instances import PRIMARY, SECONDARY, roles_for_writes, short_name
 from drengine.actions.key_use.losing import RetiringVersions
-from drengine.actions.keys.retiring import observe_use
+from drengine.actions.keys.retiring import choose_new_version, observe_use, read_properties
 from drengine.actions.lookup.target import instance_key_name
-from drengine.actions.lookup.target_keys import why_unusable
 from drengine.actions.sql.protectors import GROUP_INPUT, warn_of_stopped_rotation
 from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
@@ -30,27 +29,40 @@ from drengine.model.catalogue import (
     Parameter,
     Permissions,
     Repeat,
+    RequestKind,
 )
-from drengine.model.cloud import REPLICATED_MS, KeyVersion, Operation, expiry_after, expiry_text
-from drengine.model.findings import block, ok
+from drengine.model.cloud import (
+    LARGEST_AES_BITS,
+    REPLICATED_MS,
+    KeyVersion,
+    Operation,
+    expiry_after,
+    expiry_text,
+)
+from drengine.model.findings import Findings, block, ok
 from drengine.model.gather import each
+from drengine.model.key_properties import KeyReplacement
 from drengine.model.times import utc_seconds
+from drengine.rules.new_keys import warn_if_weaker
 from drengine.shell import command, new_version_command
 
 _STAYS: Final = "databases may be encrypted with the new version already"
 
 
 async def _find_new_version(ctx: StepContext, retiring: RetiringVersions) -> KeyVersion | None:
-    """Return the key's newest usable version, which replaces the retiring ones.
-
-    The result is None if no version is usable, or if the newest usable one is itself being retired.
-    """
+    """Return the version that replaces the retiring ones; None if there is none yet."""
     versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
-    usable = [key for key in versions if not why_unusable(key, ctx.now_ms)]
-    newest = max(reversed(usable), key=lambda key: key.created or 0, default=None)
-    if newest is None or newest.version in retiring.versions:
-        return None
-    return newest
+    return choose_new_version(versions, retiring, ctx.now_ms)
+
+
+async def _warn_if_weaker(ctx: StepContext, new: KeyVersion) -> Findings:
+    """Compare the new version with the planned protectors: someone else may have created it."""
+    plan = ctx.plan["retiring"]
+    if "replacement" not in plan:
+        return ()
+    properties = await read_properties(ctx, RetiringVersions.of(ctx, plan), new)
+    replacement: KeyReplacement = {"new": properties, "old": plan["replacement"]["old"]}
+    return warn_if_weaker("new-version", replacement)
 
 
 async def _until_replicated_ms(ctx: StepContext, key: KeyVersion) -> int:
@@ -83,7 +95,7 @@ class NewVersion(Action):
         return Absent("no version stays")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the new version, with the same validity period as the newest one.
+        """POST the new version, like the newest one but no smaller than the plan says.
 
         Raises:
             GuardError: the key is gone.
@@ -102,7 +114,10 @@ class NewVersion(Action):
                     ctx.root,
                 ),
             )
-        await data.add_version(newest, expiry_after(newest.validity_seconds, ctx.now_ms))
+        replacement = ctx.plan["retiring"].get("replacement")
+        min_bits = replacement["new"]["bits"] if replacement else 0
+        expires = expiry_after(newest.validity_seconds, ctx.now_ms)
+        await data.add_version(newest, expires, min_bits=min_bits)
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -120,7 +135,7 @@ class NewVersion(Action):
                     "new-version", f"{text}; the second region has it within six minutes"
                 )
                 return Verified((waiting,), again_ms=left_ms, watches=True)
-            return Verified((ok("new-version", text),))
+            return Verified((ok("new-version", text), *await _warn_if_weaker(ctx, new)))
         if ctx.sends:
             return Verified((block("new-version", "the new version is not listed yet"),))
         return Verified((ok("new-version", "nothing needs one"),))
@@ -128,7 +143,15 @@ class NewVersion(Action):
     def manual(self, ctx: StepContext) -> str:
         plan = ctx.plan["retiring"]
         expires = expiry_text(plan.get("validity_seconds"), ctx.now_ms)
-        return new_version_command(ctx.target.name, plan["key"], expires)
+        new = plan["replacement"]["new"] if "replacement" in plan else None
+        if new is None or not new["kind"]:
+            return new_version_command(ctx.target.name, plan["key"], expires)
+        return new_version_command(
+            *(ctx.target.name, plan["key"], expires, new["operations"]),
+            kind=new["kind"],
+            bits=new["bits"] or LARGEST_AES_BITS,
+            curve=new["curve"],
+        )
 
 
 class ReplaceProtector(Action):
@@ -245,7 +268,7 @@ NEW_VERSION: Final = NewVersion(
         settle_ms=600_000,
         expected_ms=5_000,
         needs=Needs(("target_hsm", "key.retiring")),
-        reads=("inventory",),
+        reads=("compromised", "inventory"),
         permissions=Permissions(inside_hsm=("keys/create", "keys/read/action")),
     )
 )
@@ -254,6 +277,7 @@ REPLACE_PROTECTOR: Final = ReplaceProtector(
         name="key.replace_protector",
         title="Let the new version of the key protect the group",
         in_production="switches TDE protectors",
+        request_kind=RequestKind.SWITCH,
         parameters=(
             GROUP_INPUT,
             Parameter("retiring", "what goes, as the plan found it", type="object"),

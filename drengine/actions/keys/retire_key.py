@@ -29,13 +29,26 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users, gap_task
 from drengine.actions.key_use.losing import RetiringVersions, consumers_of, instances_needing
-from drengine.actions.keys.retiring import find_consumers_without_key, observe_gaps
+from drengine.actions.keys.outages import DISABLE_ACTION, UNRELATED, find_unrelated_outages
+from drengine.actions.keys.retiring import (
+    find_consumers_without_key,
+    find_current_users,
+    observe_gaps,
+)
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.sql.protectors import link_spec
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
+from drengine.model.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+    RequestKind,
+)
 from drengine.model.cloud import Operation
 from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
@@ -242,6 +255,14 @@ class SetEnabled(Action):
         pending = await self._pending_versions(ctx)
         return Absent(f"{len(pending)} are left") if pending else Present({}, "all are done")
 
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Record the outages that precede a compromised key's disabling, and concern other keys."""
+        if self.enables or not ctx.inputs.get("compromised"):
+            return {}
+        users = await find_current_users(ctx)
+        instances = [running.instance.id for running in users.instances]
+        return {UNRELATED: await find_unrelated_outages(ctx, instances)}
+
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         data = ctx.cloud.hsm(retiring.hsm.uri)
@@ -308,8 +329,8 @@ class WatchConsumers(Action):
         """Keep blocking until the watch is over, unless a database or consumer lacks its key.
 
         In that case the step passes at once, and names them in the output `lost`, so that later
-        steps can enable the key again. Otherwise `lost` is empty. Scopes that can't be read cause a
-        warning.
+        steps can enable the key again. Otherwise `lost` is empty. Scopes that can't be read, and
+        unrelated outages, cause a warning.
         """
         losses = await find_consumers_without_key(ctx)
         if lost := losses.lost:
@@ -321,10 +342,17 @@ class WatchConsumers(Action):
             text = f"no database has lost its key; confirming for {ceil(left_ms / 60_000)} more min"
             again_ms = max(min(left_ms, _POLL_MS), 1_000)
             return Verified((block("watch", text),), again_ms=again_ms, watches=True)
+        findings = []
         if losses.unread:
             text = "no database that could be read missed the key; not checked: "
-            return Verified((warn("watch", text + format_names(losses.unread)),), {"lost": ""})
-        return Verified((ok("watch", "no database missed the key"),), {"lost": ""})
+            findings.append(warn("watch", text + format_names(losses.unread)))
+        if losses.unrelated:
+            text = f"still inaccessible for lack of another key: {format_names(losses.unrelated)}"
+            advice = "If one of them then needs a retired version, enable and link that again."
+            findings.append(warn("watch", text, advice))
+        if not findings:
+            findings.append(ok("watch", "no database missed the key"))
+        return Verified(tuple(findings), {"lost": ""})
 
     def manual(self, ctx: StepContext) -> str:
         return "\n".join(
@@ -643,6 +671,7 @@ LINK_AGAIN: Final = ChangeLinks(
     link_spec(
         "key.link_again",
         "Link the key to the instances again",
+        request_kind=RequestKind.PROTECTIVE,
         needs=Needs(("key.retiring",)),
         reads=("compromised",),
     ),
@@ -650,19 +679,20 @@ LINK_AGAIN: Final = ChangeLinks(
 )
 DISABLE: Final = SetEnabled(
     _enable_spec(
-        "key.disable",
+        DISABLE_ACTION,
         "Disable the key",
         in_production="disables key versions",
         needs=Needs(("target_hsm", "key.retiring")),
-        reads=("compromised",),
+        reads=("compromised", "inventory"),
     )
 )
 ENABLE: Final = SetEnabled(
     _enable_spec(
         "key.enable",
         "Enable the key again",
+        request_kind=RequestKind.PROTECTIVE,
         needs=Needs(("target_hsm", "key.retiring")),
-        reads=("compromised",),
+        reads=("compromised", "inventory"),
     ),
     enables=True,
 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -19,8 +20,16 @@ from drengine.actions.key_use.losing import (
     find_on_lost_predecessors,
     instances_needing,
 )
+from drengine.actions.keys.outages import (
+    UNRELATED,
+    find_inaccessible,
+    find_outages_of_other_keys,
+    find_unrelated_outages,
+    recorded_outages,
+)
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, public_digest
+from drengine.actions.lookup.target_keys import why_unusable
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import Needs, Parameter
@@ -34,7 +43,8 @@ from drengine.model.cloud import (
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.gather import each, gather
 from drengine.model.ids import part_of_id
-from drengine.model.key_users import KeyUsers, gap_text
+from drengine.model.key_properties import KeyProperties, KeyReplacement, properties_of
+from drengine.model.key_users import KeyUsers, gap_text, key_and_version
 from drengine.model.lineage import LINEAGE, Lineage, lineage_of
 from drengine.model.standby import StandbyState, recorded_standbys, standby_of, standbys_for
 from drengine.model.times import utc_seconds
@@ -57,6 +67,7 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
     In the result, `whole` says whether the key itself is retired, and not only versions of it.
     `rows` are the links to those versions, `linked` the names of their instances, and `instances`
     the ids of all running instances that use the HSM. `standbys` describes the HSM's standbys.
+    For a compromised key, `replacement` compares its new version with the present protectors.
 
     Raises:
         InputError: the HSM has no such key, the key has no such version, or the plan would delete a
@@ -98,9 +109,8 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
     # Only a plan can read the journals, and the guards need the predecessors.
     lineage = Lineage(ctx.past_lineage(hsm.name).successions)
 
-    validity_seconds = next(
-        version.validity_seconds for version in existing if version.version == newest
-    )
+    newest_key = next(version for version in existing if version.version == newest)
+    newest_properties = await read_properties(ctx, retiring, newest_key)
     planned_versions = [
         {"version": version.version, "enabled": version.enabled, "created": version.created}
         for version in chosen
@@ -110,7 +120,8 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
         "key": retiring.key,
         "whole": whole,
         "newest": newest,
-        "validity_seconds": validity_seconds,
+        "validity_seconds": newest_key.validity_seconds,
+        "operations": newest_properties["operations"],
         "versions": planned_versions,
         "rows": rows,
         "instances": [running.instance.id for running in users.instances],
@@ -121,7 +132,66 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
         plan["unknown_standbys"] = unknown_standbys
     if lineage.successions:
         plan[LINEAGE] = lineage.to_json()
+    if ctx.values.get("replaced"):
+        plan["replacement"] = await _plan_replacement(
+            ctx, retiring, existing, users, newest_properties
+        )
+        with suppress(AzureError):  # the guards read them again, and report the error
+            plan[UNRELATED] = await find_outages_of_other_keys(
+                ctx, retiring, rows, plan["instances"]
+            )
     return plan
+
+
+def choose_new_version(
+    versions: Sequence[KeyVersion], retiring: RetiringVersions, now_ms: int
+) -> KeyVersion | None:
+    """Return the key's newest usable version, which replaces the retiring ones.
+
+    The result is None if no version is usable, or if the newest usable one is itself being retired.
+    """
+    usable = [key for key in versions if not why_unusable(key, now_ms)]
+    newest = max(reversed(usable), key=lambda key: key.created or 0, default=None)
+    if newest is None or newest.version in retiring.versions:
+        return None
+    return newest
+
+
+async def read_properties(
+    ctx: StepContext, retiring: RetiringVersions, listed: KeyVersion
+) -> KeyProperties:
+    """Read the properties of a listed version. An error leaves them unknown, and stops nothing."""
+    try:
+        key = await ctx.cloud.hsm(retiring.hsm.uri).version(retiring.key, listed.version)
+    except AzureError:
+        key = None
+    return properties_of(key or listed)
+
+
+async def _plan_replacement(
+    ctx: StepContext,
+    retiring: RetiringVersions,
+    existing: Sequence[KeyVersion],
+    users: KeyUsers,
+    newest: KeyProperties,
+) -> KeyReplacement:
+    """Return the version that the instances will be switched to, and their present protectors.
+
+    Unless it exists already, it will be like the newest version, but no smaller than a protector.
+    """
+    in_use = {
+        key_and_version(running.protector.uri)[1] or retiring.newest
+        for running in users.instances
+        if retiring.protects(running.protector.uri)
+    }
+    protectors = [key for key in existing if key.version in in_use]
+    old = await each(lambda key: read_properties(ctx, retiring, key), protectors)
+    if existing_version := choose_new_version(existing, retiring, ctx.now_ms):
+        return {"new": await read_properties(ctx, retiring, existing_version), "old": old}
+    new = newest.copy()
+    new["name"] = f"{retiring.key} (a new version)"
+    new["bits"] = max(key["bits"] for key in (new, *old))
+    return {"new": new, "old": old}
 
 
 def _choose_versions(
@@ -267,37 +337,33 @@ async def find_current_users(ctx: StepContext) -> KeyUsers:
     return users
 
 
-async def find_inaccessible(ctx: StepContext, instances: Iterable[str]) -> list[str]:
-    """Return `instance/database` for each database of the instances that has lost its key."""
-    instances = list(instances)
-    listings = await each(ctx.cloud.sql.inaccessible, instances)
-    return sorted(
-        f"{short_name(instance)}/{database.name}"
-        for instance, databases in zip(instances, listings, strict=True)
-        for database in databases
-    )
-
-
 @dataclass(frozen=True, slots=True)
 class ConsumerLosses:
-    """The databases and consumers that lack their key, and the scopes that could not be read."""
+    """The databases and consumers that lack their key, and the scopes that could not be read.
+
+    `unrelated` are the databases that lacked another key even before the disabling.
+    """
 
     lost: list[str]
     unread: list[str]
+    unrelated: list[str] = field(default_factory=list)
 
 
 async def find_consumers_without_key(ctx: StepContext) -> ConsumerLosses:
     """Return the databases and consumers that lack their key while the versions are disabled.
 
-    Any inaccessible database of the HSM's instances and servers counts, whichever key it needs.
-    Other consumers count if they use a retiring version. The instances of the plan are read first:
-    if they have such databases, those are returned without waiting for a search of the tenant. A
-    scope that the search can't read is listed in `unread`, and doesn't end the watch.
+    Any inaccessible database of the HSM's instances and servers counts, unless the key is
+    compromised and the outage was recorded as unrelated. Other consumers count if they use a
+    retiring version. The instances of the plan are read first: if they have such databases, those
+    are returned without waiting for a search of the tenant. A scope that the search can't read is
+    listed in `unread`, and doesn't end the watch.
     """
     retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
     planned = ctx.plan["retiring"]["instances"]
-    if lost := await find_inaccessible(ctx, planned):
-        return ConsumerLosses(lost, [])
+    unrelated = recorded_outages(ctx)
+    on_planned = await find_inaccessible(ctx, planned, unrelated)
+    if on_planned.may_need_key:
+        return ConsumerLosses(on_planned.may_need_key, [])
     existing = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
     if not retiring.whole:  # a compromised key has a new version by now
@@ -308,10 +374,12 @@ async def find_consumers_without_key(ctx: StepContext) -> ConsumerLosses:
     with_known_key = [consumer for consumer in users.consumers if "/keys/" in consumer.key_uri]
     # A consumer whose key is unknown was cleared by its roles, before the key was disabled.
     other_consumers = consumers_of(retiring, replace(users, consumers=tuple(with_known_key)))
-    on_unplanned = await find_inaccessible(ctx, unplanned)
+    on_unplanned = await find_inaccessible(ctx, unplanned, unrelated)
     on_servers = await _read_server_losses(ctx, users)
     return ConsumerLosses(
-        [*on_unplanned, *on_servers.lost, *other_consumers], [*users.unread, *on_servers.unread]
+        lost=[*on_unplanned.may_need_key, *on_servers.lost, *other_consumers],
+        unread=[*users.unread, *on_servers.unread],
+        unrelated=[*on_planned.unrelated, *on_unplanned.unrelated],
     )
 
 
@@ -355,6 +423,12 @@ async def observe_retiring(ctx: StepContext) -> dict[str, Any]:
     if standbys:
         facts["standbys"] = standbys
     return facts
+
+
+async def observe_new_version(ctx: StepContext) -> KeyReplacement | None:
+    """Return the planned version and the protectors that it replaces; None if the plan has none."""
+    replacement: KeyReplacement | None = ctx.plan["retiring"].get("replacement")
+    return replacement
 
 
 async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
@@ -402,6 +476,7 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
         `protects`: the instances that need one, as their own protector or their partner's.
         `consumers`: the other consumers that use one.
         `inaccessible`: the inaccessible databases of the HSM's instances and servers.
+        `unrelated`, if any: those that are left out of it, because they lack another key.
         `stranded`, if any: consumers of the key that are still on a lost predecessor of the HSM.
 
     Raises:
@@ -419,9 +494,9 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
     linked = [
         running for running in users.instances if any(retiring.has(row.uri) for row in running.rows)
     ]
-    inaccessible = await find_inaccessible(
-        ctx, [running.instance.id for running in users.instances]
-    )
+    instances = [running.instance.id for running in users.instances]
+    unrelated = await find_unrelated_outages(ctx, instances)
+    inaccessible = await find_inaccessible(ctx, instances, unrelated)
     versions = {version.version for version in existing}
     on_predecessors = await find_on_lost_predecessors(
         ctx,
@@ -444,8 +519,10 @@ async def observe_use(ctx: StepContext) -> dict[str, Any]:
         "linked": sorted(running.instance.name for running in linked),
         "protects": await instances_needing(ctx, retiring, users),
         "consumers": consumers_of(retiring, users),
-        "inaccessible": inaccessible + (await _read_server_losses(ctx, users)).lost,
+        "inaccessible": inaccessible.may_need_key + (await _read_server_losses(ctx, users)).lost,
     }
+    if inaccessible.unrelated:
+        facts["unrelated"] = inaccessible.unrelated
     if stranded:
         facts["stranded"] = stranded
     return facts
@@ -525,14 +602,18 @@ FACTS: Final = (
     FactSpec(
         "key-gaps", observe_gaps, needs=Needs(("target_hsm",)), reads=("inventory", "key.retiring")
     ),
+    FactSpec("new-version", observe_new_version, needs=Needs(("key.retiring",))),
     FactSpec(
-        "key-use", observe_use, needs=Needs(("target_hsm", "key.retiring")), reads=("inventory",)
+        "key-use",
+        observe_use,
+        needs=Needs(("target_hsm", "key.retiring")),
+        reads=("compromised", "inventory"),
     ),
     FactSpec(
         "key-versions",
         observe_state,
         needs=Needs(("target_hsm", "key.retiring")),
-        reads=("inventory",),
+        reads=("compromised", "inventory"),
     ),
     FactSpec("old-logs", observe_logs, needs=Needs(("key.retiring",))),
 )

@@ -102,11 +102,12 @@ class TargetKeys:
         return newest.bits if newest and newest.bits not in (0, *SQL_KEY_BITS) else 0
 
     def new_version_command(self, kid: str) -> str:
-        """Return the az command that rotates `kid`'s key, with the newest version's lifetime."""
+        """Return the az command that rotates `kid`'s key, keeping its lifetime and operations."""
         name = key_parts(kid)[0]
         newest = self._find_newest(kid)
         expires = expiry_text(newest.validity_seconds, self.now_ms) if newest else ""
-        return new_version_command(self.host.partition(".")[0], name, expires)
+        operations = newest.key_ops if newest else ()
+        return new_version_command(self.host.partition(".")[0], name, expires, operations)
 
     def remedy(self, kid: str) -> str:
         """Return advice on what to do about a key version that is unusable or missing."""

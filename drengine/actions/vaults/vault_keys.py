@@ -35,7 +35,7 @@ from drengine.model.catalogue import Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, Vault, expiry_after, expiry_text
 from drengine.model.findings import block, format_count, ok
 from drengine.model.times import utc_seconds
-from drengine.shell import command, expires_option
+from drengine.shell import command, expires_option, operations_option
 
 _CONFLICT: Final = 409
 _USE_NEW_NAME: Final = (
@@ -75,15 +75,16 @@ class CreateKey(PairAction):
         )
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Create the key, with the same validity period as the one that it replaces."""
+        """Create the key, with the operations and validity period of the one that it replaces."""
         first, second = await read_vault_pair(ctx)
         kind = str(ctx.values["kind"])
         size = int(ctx.values["size"])
         tags = {RUN_TAG: str(ctx.root)}
         validity = await validity_of(ctx.cloud, (first, second), str(ctx.plan["pair"]["key"]))
         expires = expiry_after(validity, ctx.now_ms)
+        operations = ctx.plan["pair"].get("operations", ())
         await ctx.cloud.vaults.create_key(
-            first, protector_key(ctx), kind, size, tags, expires=expires
+            first, protector_key(ctx), kind, size, tags, expires=expires, operations=operations
         )
         return {}
 
@@ -109,7 +110,8 @@ class CreateKey(PairAction):
             str(ctx.values["size"]),
             f"{RUN_TAG}={ctx.root}",
         )
-        return create + expires_option(expires)
+        operations = ctx.plan["pair"].get("operations", ())
+        return create + operations_option(operations) + expires_option(expires)
 
 
 class CopyKeys(PairAction):

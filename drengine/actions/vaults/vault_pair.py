@@ -16,10 +16,17 @@ from drengine.actions.key_use.instances import PRIMARY, SECONDARY
 from drengine.actions.lookup.target import RUN_TAG, host_of, key_parts
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, GuardError, InputError
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import FailoverGroup, Instance, KeyVersion, Vault
+from drengine.model.catalogue import DEFAULTED, Needs, Parameter
+from drengine.model.cloud import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersion, Vault
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
+from drengine.model.key_properties import (
+    KeyProperties,
+    KeyReplacement,
+    is_hsm_protected,
+    properties_of,
+    unknown_properties,
+)
 
 FIRST, SECOND = "first", "second"
 ABSENT: Final = "absent"
@@ -28,6 +35,10 @@ DELETED: Final = "deleted"
 OTHER: Final = "other"
 OLDER: Final = "older"
 NO_SOURCE: Final = "no source"
+
+_SQL_OPERATIONS: Final = frozenset({"unwrapKey", "wrapKey"})
+_INHERITED_OPERATIONS: Final = frozenset({"decrypt", "encrypt", "sign", "verify"})
+"""The other operations that a new key permits if the old one does: neither import nor export."""
 
 _KEY_NAME: Final = re.compile(r"[0-9A-Za-z-]{1,127}")
 _MAX_COMBINED_NAME_LENGTH: Final = 94
@@ -133,12 +144,13 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     """Find two vaults, a failover group, and the keys that the group uses from the first vault.
 
     In the result, `key` is the name of the primary's protector, `keys` adds the other keys that are
-    linked from the first vault, and `new_key` is empty unless the run rotates to a new key.
+    linked from the first vault, and `new_key` is empty unless the run rotates to a new key. A
+    rotation adds what `_plan_new_key` returns.
 
     Raises:
         InputError: a vault or the group doesn't exist, both names are the same vault, `new_key` is
-            invalid, a member can't be read in this subscription, or the primary's protector is in
-            neither vault.
+            invalid, a member can't be read in this subscription, the primary's protector is in
+            neither vault, or a default would make the new key weaker than a protector.
         NotAuthorized: this principal may not read the keys.
     """
     listed = await ctx.cloud.vaults.all()
@@ -175,7 +187,7 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     # Report a missing permission to read the keys now, before people are asked to approve.
     readable = [vault for vault in (first, second) if _is_in_own_tenant(ctx, vault)]
     await gather(*(ctx.cloud.vaults.versions(vault, key) for vault in readable))
-    return {
+    plan = {
         FIRST: _describe_for_plan(first),
         SECOND: _describe_for_plan(second),
         "group": group,
@@ -184,6 +196,81 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
         "new_key": new_key,
         "validity_seconds": await validity_of(ctx.cloud, readable, key) if new_key else None,
     }
+    if new_key:
+        plan |= await _plan_new_key(ctx, readable, group["members"])
+    return plan
+
+
+async def _plan_new_key(
+    ctx: StepContext, vaults: Sequence[Vault], members: Sequence[Mapping[str, Any]]
+) -> dict[str, Any]:
+    """Return the `operations` of the new key and, if its type and size are known, a `replacement`.
+
+    The new key permits what SQL needs, and of the other operations those that every protector has.
+
+    Raises:
+        InputError: a default would make the new key weaker than a protector.
+    """
+    uris = [str(member["protector"]["uri"]) for member in members]
+    protectors = await each(partial(_read_protector, ctx, vaults), filter(None, uris))
+    old_keys = list({protector["name"]: protector for protector in protectors}.values())
+    inherited = _INHERITED_OPERATIONS.intersection(*(old["operations"] for old in old_keys))
+    operations = sorted(_SQL_OPERATIONS | inherited)
+    if not ctx.values.get("key_type") or not ctx.values.get("key_size"):
+        return {"operations": operations}
+    new: KeyProperties = {
+        "name": str(ctx.values["new_key"]),
+        "kind": str(ctx.values["key_type"]),
+        "bits": int(ctx.values["key_size"]),
+        "curve": "",
+        "operations": operations,
+        "exportable": False,
+    }
+    for old in old_keys:
+        _refuse_weaker_default(old, new, ctx.values.get(DEFAULTED.name) or ())
+    replacement: KeyReplacement = {"new": new, "old": old_keys}
+    return {"operations": operations, "replacement": replacement}
+
+
+async def _read_protector(ctx: StepContext, vaults: Sequence[Vault], uri: str) -> KeyProperties:
+    """Return the properties of the version that a protector uses, from either vault.
+
+    They are unknown if neither has that version enabled, because a disabled one shows no type.
+    """
+    key, wanted = key_parts(uri)
+    for vault in sorted(vaults, key=lambda vault: not holds(vault, uri)):
+        versions = await ctx.cloud.vaults.versions(vault, key)
+        if wanted:
+            versions = [version for version in versions if version.version == wanted.lower()]
+        if versions and versions[-1].kty:
+            return properties_of(versions[-1])
+    return unknown_properties(f"{key}/{wanted}" if wanted else key)
+
+
+def _refuse_weaker_default(
+    old: KeyProperties, new: KeyProperties, defaulted: Sequence[str]
+) -> None:
+    """Refuse a type or size that may weaken the protector, unless a person has chosen it.
+
+    Raises:
+        InputError: it comes from a default. The message names the input.
+    """
+    may_be_in_hsm = is_hsm_protected(old["kind"]) or not old["kind"]
+    if "key_type" in defaulted and may_be_in_hsm and not is_hsm_protected(new["kind"]):
+        state = f"is {old['kind']}" if old["kind"] else "can't be read, and may be RSA-HSM"
+        raise InputError(
+            f"the protector {old['name']} {state}, but the default of key_type would replace it"
+            f" with a software key ({new['kind']}); nothing was sent",
+            hint="Plan again with --input key_type=RSA-HSM, or with key_type=RSA if you want a"
+            " software key.",
+        )
+    needed_bits = min(old["bits"], max(SQL_KEY_BITS))
+    if "key_size" in defaulted and new["bits"] < needed_bits:
+        raise InputError(
+            f"the protector {old['name']} has {old['bits']} bits, but the default of key_size is"
+            f" {new['bits']}; nothing was sent",
+            hint=f"Plan again with --input key_size={needed_bits}.",
+        )
 
 
 def _describe_for_plan(vault: Vault) -> dict[str, Any]:
@@ -378,7 +465,16 @@ async def _describe_new_key(
     }
 
 
-FACTS: Final = (FactSpec("vault-pair", observe_pair, needs=Needs(("keyvault.pair",))),)
+async def observe_new_key(ctx: StepContext) -> KeyReplacement | None:
+    """Return the planned key and the protectors that it replaces; None if the plan lacks them."""
+    replacement: KeyReplacement | None = ctx.plan["pair"].get("replacement")
+    return replacement
+
+
+FACTS: Final = (
+    FactSpec("vault-pair", observe_pair, needs=Needs(("keyvault.pair",))),
+    FactSpec("new-key", observe_new_key, needs=Needs(("keyvault.pair",))),
+)
 
 DISCOVERIES: Final = (
     DiscoverySpec(
@@ -391,6 +487,9 @@ DISCOVERIES: Final = (
                 "failover_group", "name of the group whose instances use them", type="string"
             ),
             Parameter("new_key", "name of a new protector", required=False, type="string"),
+            Parameter("key_type", "its type: RSA or RSA-HSM", required=False, type="string"),
+            Parameter("key_size", "its size in bits", required=False, type="int"),
+            DEFAULTED,
         ),
     ),
 )

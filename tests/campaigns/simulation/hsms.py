@@ -394,7 +394,7 @@ class SimData:
     async def versions(self, key: str) -> list[Any]:
         return [one for one in await self.keys() if one.name == key]
 
-    async def add_version(self, newest: Any, expires: int | None) -> None:
+    async def add_version(self, newest: Any, expires: int | None, **_: int) -> None:
         cloud = self._cloud
 
         def effect(request: Request) -> None:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud
 
 OLD, NEW = "tde-1", "tde-2"
+OPERATIONS = ["unwrapKey", "wrapKey"]
 VAULTS = tuple(
     Vault(f"/vaults/kv-{i}", f"kv-{i}", f"region-{i}", f"https://kv-{i}.vault.azure.net", "t", True)
     for i in range(2)
@@ -43,7 +44,7 @@ def planned_pair() -> dict[str, Any]:
         {"id": one.id, "name": one.name, "uri": one.uri, "uses_roles": False} for one in VAULTS
     )
     found = {"first": first, "second": second, "group": group}
-    return {**found, "key": OLD, "keys": [OLD], "new_key": NEW}
+    return {**found, "key": OLD, "keys": [OLD], "new_key": NEW, "operations": OPERATIONS}
 
 
 class SimVaults:
@@ -92,8 +93,9 @@ class SimVaults:
         tags: dict[str, str],
         *,
         expires: int | None,
+        operations: list[str],
     ) -> None:
-        assert (kind, size, expires) == ("RSA", 3072, None)
+        assert (kind, size, expires, [*operations]) == ("RSA", 3072, None, OPERATIONS)
 
         def effect(request: Request) -> None:
             self.keys[vault.name, key] = (self._cloud.seen_from(request), dict(tags))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from drengine.azure.cloud import AzureCloud
 from drengine.lab import commands
 from drengine.model.cloud import RoleAssignment
@@ -42,6 +44,14 @@ async def test_a_key_without_a_rotation_policy_gets_a_new_version_like_its_newes
         )
         assert new.exp == 4_102_444_800
         assert (new.version == old.version, new.n == old.n) == (False, False)
+        await data.add_version(new, None, min_bits=3072)
+        await data.add_version(
+            replace(new, name="signer", kty="EC-HSM", crv="P-384", key_ops=("sign",)), None
+        )
+        larger, signer = await data.newest("sqlmi-tde"), await data.newest("signer")
+        assert larger is not None
+        assert signer is not None
+        assert (larger.bits, signer.crv) == (3072, "P-384")
 
 
 async def test_a_database_without_a_long_term_policy_has_none(lab, sign_in):

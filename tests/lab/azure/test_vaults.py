@@ -97,8 +97,15 @@ async def test_a_new_key_says_which_run_made_it(lab, sign_in):
     async with AzureCloud(sign_in(lab)) as cloud:
         vault = next(one for one in await cloud.vaults.all() if one.name == "contoso--ne")
         await cloud.vaults.create_key(
-            vault, "tde-2", "RSA", 2048, {"drengine-run": "r-1"}, expires=4_102_444_800
+            vault,
+            "tde-2",
+            "RSA",
+            2048,
+            {"drengine-run": "r-1"},
+            expires=4_102_444_800,
+            operations=["unwrapKey", "wrapKey"],
         )
         (made,) = await cloud.vaults.versions(vault, "tde-2")
         assert (made.kty, made.tags, made.exp) == ("RSA", {"drengine-run": "r-1"}, 4_102_444_800)
+        assert made.key_ops == ("unwrapKey", "wrapKey")
         assert not await cloud.vaults.has_deleted(vault, "tde-2")

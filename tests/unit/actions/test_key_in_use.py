@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 from dataclasses import replace
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -19,7 +20,7 @@ from drengine.model.cloud import Database, FailoverGroup, Instance, KeptBackup, 
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
 from drengine.model.findings import Findings, all_hold
 from drengine.model.known import SignedEstate
-from drengine.model.run import WORK_LEFT
+from drengine.model.run import WORK_LEFT, StepState
 from drengine.model.standby import Standby
 from drengine.model.times import instant_ms, utc_ms
 
@@ -562,3 +563,143 @@ def test_a_failback_advises_deleting_an_hsm_only_if_nothing_may_use_it(
     found = perform(context(estate), "hsm.check_left")
     assert len(found.evidence["users"]) == users
     assert ("az keyvault delete" in found.outputs[WORK_LEFT][0]) is deletes
+
+
+def rsa(path: str, bits: int, day: str = "2026-01-01", **more: Any) -> Any:
+    modulus = base64.urlsafe_b64encode(b"\xff" * (bits // 8)).decode()
+    return version(path, day, **{"n": modulus, "key_ops": ("unwrapKey", "wrapKey"), **more})
+
+
+def with_smaller_newest_version(**more: Any) -> Estate:
+    versions = rsa(f"tde/{OLD}", 3072), rsa(f"tde/{NEW}", 2048, "2026-10-01", **more)
+    estate = Estate(target=Keys(*versions))
+    estate.links["mi"] = [kid(f"tde/{OLD}")]
+    return estate
+
+
+def test_a_new_version_is_no_smaller_than_the_protector_although_the_newest_version_is():
+    estate = with_smaller_newest_version()
+    ctx, action = planned(estate, compromised=True), REGISTRY.actions["key.new_version"]
+    asyncio.run(action.start(ctx))
+    assert estate.data["target"].min_bits == 3072
+    assert action.manual(ctx).endswith("--kty RSA-HSM --size 3072 --ops unwrapKey wrapKey")
+    assert [finding.severity for finding in judged(ctx, "new-version")] == ["ok"]
+
+
+def test_a_weaker_version_that_exists_already_is_a_warning_at_the_gate_and_in_the_step():
+    estate = with_smaller_newest_version(key_ops=("sign", "unwrapKey", "wrapKey"), exportable=True)
+    ctx = planned(estate, OLD, compromised=True)
+    warnings = judged(ctx, "new-version")
+    assert [(finding.severity, finding.message) for finding in warnings] == [
+        ("warn", f"the new key has 2048 bits, and tde/{OLD} has 3072"),
+        ("warn", f"the new key permits sign, and tde/{OLD} does not"),
+        ("warn", f"the new key may be exportable, and tde/{OLD} is not"),
+    ]
+    assert asyncio.run(REGISTRY.actions["key.new_version"].verify(ctx)).findings[1:] == warnings
+
+
+def test_the_command_for_a_new_version_of_an_ec_key_keeps_its_curve():
+    estate = Estate(target=Keys(version(f"tde/{OLD}", kty="EC-HSM", crv="P-521")))
+    manual = REGISTRY.actions["key.new_version"].manual(planned(estate, compromised=True))
+    assert manual.endswith("--kty EC-HSM --curve P-521")
+
+
+OTHER_KEY = kid(f"other/{'c' * 32}")
+
+
+def lacking(uri: str, name: str = "db", kind: str = "TransparentDataEncryption") -> Database:
+    return Database(name, "Inaccessible", reason_kind=kind, reason_key=uri)
+
+
+def with_outage(*databases: Database) -> Estate:
+    """Return an estate whose instance has another protector, and the old version still linked."""
+    estate = Estate(target=keys())
+    estate.links["mi"] = [OTHER_KEY, kid(f"tde/{OLD}")]
+    estate.sick["mi"] = list(databases)
+    return estate
+
+
+def disable(ctx: Any) -> Any:
+    """Unlink and disable the versions, and return the context of the steps that follow."""
+    perform(ctx, "key.unlink")
+    action = REGISTRY.actions["key.disable"]
+    before = asyncio.run(action.before(ctx))
+    asyncio.run(action.start(ctx))
+    return replace(ctx, by_action={"key.disable": StepState("disable", before=before)})
+
+
+def watch(ctx: Any) -> Any:
+    return perform(replace(ctx, values={"watch_ms": 0}), "key.watch")
+
+
+def test_an_earlier_outage_of_another_key_neither_blocks_nor_undoes_the_disabling():
+    estate = with_outage()
+    ctx = planned(estate, OLD, compromised=True)
+    estate.sick["mi"] = [lacking(OTHER_KEY)]  # after the plan
+    (warning,) = judged(ctx, "key-unused")
+    assert (warning.severity, "mi/db" in warning.message) == ("warn", True)
+    watched = watch(disable(ctx))
+    assert watched.outputs == {"lost": ""}
+    assert [(one.severity, "mi/db" in one.message) for one in watched.findings] == [("warn", True)]
+
+
+@pytest.mark.parametrize(
+    "database",
+    [
+        lacking(""),  # the instance's protector is another key, which proves nothing
+        lacking(OTHER_KEY, kind="Unknown"),
+        lacking(OTHER_KEY, kind="DatabaseReplication"),
+        lacking("https://target.managedhsm.azure.net/"),
+        lacking(kid(f"TDE/{OLD}")),
+        lacking(kid(f"tde/{NEW}")),
+        lacking(kid("tde", "standby")),
+        lacking(kid(f"tde/{OLD}", "standby")),
+        lacking(kid(f"imported/x{OLD}")),  # the same thumbprint
+        lacking(kid("unlinked/1")),  # an unknown thumbprint
+    ],
+)
+def test_an_outage_that_may_concern_the_compromised_key_blocks_and_enables_it_again(database):
+    estate = with_outage(database)
+    if "unlinked" not in database.reason_key and "/keys/" in database.reason_key:
+        estate.links["mi"].append(database.reason_key)
+    ctx = planned(estate, OLD, compromised=True)
+    assert "mi/db" in blocked(ctx, "key-unused")
+    assert watch(disable(ctx)).outputs == {"lost": "mi/db"}
+
+
+def test_an_outage_of_another_key_still_blocks_a_key_that_is_not_compromised():
+    ctx = planned(with_outage(lacking(OTHER_KEY)), OLD)
+    assert "mi/db" in blocked(ctx, "key-unused")
+    assert watch(disable(ctx)).outputs == {"lost": "mi/db"}
+
+
+def test_an_outage_of_a_sql_server_counts_whatever_its_protector_is():
+    estate = with_outage()
+    estate.others = [consumer(SQL_SERVER, "shop", OTHER_KEY)]
+    estate.sick["shop"] = [Database("db", "Inaccessible")]
+    assert "shop/db" in blocked(planned(estate, OLD, compromised=True), "key-unused")
+
+
+@pytest.mark.parametrize(
+    ("later", "lost"),
+    [
+        ([lacking(OTHER_KEY), lacking(OTHER_KEY, "late")], "mi/late"),
+        ([lacking(kid(f"tde/{OLD}"))], "mi/db"),
+        ([lacking("")], "mi/db"),
+    ],
+)
+def test_an_outage_that_begins_or_changes_its_cause_after_the_disabling_counts(later, lost):
+    estate = with_outage(lacking(OTHER_KEY))
+    ctx = disable(planned(estate, OLD, compromised=True))
+    estate.sick["mi"] = later
+    assert watch(ctx).outputs == {"lost": lost}
+    assert watch(disable(ctx)).outputs == {"lost": lost}, "a repeated request records no new outage"
+
+
+def test_after_a_manual_disabling_only_the_outages_that_the_plan_saw_are_ignored():
+    estate = with_outage(lacking(OTHER_KEY))
+    ctx = planned(estate, OLD, compromised=True)
+    asyncio.run(estate.data["target"].enable_key("tde", OLD, enabled=False))
+    estate.sick["mi"].append(lacking(OTHER_KEY, "late"))
+    assert fact(ctx, "key-use")["inaccessible"] == ["mi/late"]
+    assert watch(ctx).outputs == {"lost": "mi/late"}

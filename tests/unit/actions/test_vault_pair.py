@@ -13,6 +13,7 @@ import pytest
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import REGISTRY
+from drengine.app.decisions.prose.wording import FACTS, describe
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.cloud import (
     Database,
@@ -94,8 +95,10 @@ class Pair:
     async def may_use_keys(self, vault: Vault, principal: str) -> bool:
         return principal in vault.policies
 
-    async def create_key(self, vault: Vault, name: str, *_: object, expires: int | None) -> None:
-        self.first.append(key(vault, name, exp=expires))
+    async def create_key(
+        self, vault: Vault, name: str, *_: object, expires: int | None, operations: Any
+    ) -> None:
+        self.first.append(key(vault, name, exp=expires, key_ops=tuple(operations)))
 
     async def put_copy(self, _: Vault, __: Vault, name: str) -> None:
         if self.refusal:
@@ -132,7 +135,9 @@ class Pair:
         return {"westeurope": "Europe", "northeurope": "Europe", "eastus": "United States"}
 
 
-def context(world: Pair, *, new_key: str = "", role: str = "Secondary", **more: Any) -> StepContext:
+def context(
+    world: Pair, *, new_key: str = "", role: str = "Secondary", chosen: Any = None, **more: Any
+) -> StepContext:
     ports = SimpleNamespace(vaults=world, sql=world, subscription=world)
     given = {"first_vault": "kv-we", "second_vault": "kv-ne", "failover_group": "fog"}
     bare = StepContext(
@@ -145,7 +150,7 @@ def context(world: Pair, *, new_key: str = "", role: str = "Secondary", **more: 
         objects=SimpleNamespace(),  # type: ignore[arg-type]
         secret=Secret,
         now_ms=1_795_000_000_000,
-        values={**given, "new_key": new_key},
+        values={**given, "new_key": new_key, **(chosen or {})},
     )
     pair = asyncio.run(REGISTRY.discoverers["keyvault.pair"](bare))
     values = {"group": pair["group"], "role": role}
@@ -248,7 +253,9 @@ def test_older_versions_that_are_linked_are_linked_from_the_other_vault_too():
 
 def findings(rule: str, world: Pair, **more: Any) -> Any:
     ctx = context(world, **more)
-    facts = {"vault-pair": asyncio.run(REGISTRY.observers["vault-pair"](ctx))}
+    facts = {
+        name: asyncio.run(REGISTRY.observers[name](ctx)) for name in REGISTRY.rules[rule].needs
+    }
     return REGISTRY.rules[rule].check(facts, ctx)
 
 
@@ -334,3 +341,90 @@ def test_who_may_not_read_the_keys_is_told_when_the_plan_is_made():
 
     with pytest.raises(NotAuthorized, match="kv-we answered 403 for tde"):
         context(Closed())
+
+
+WRAPS = ("unwrapKey", "wrapKey")
+
+
+def rotation(kind: str = "RSA", size: int = 3072, *defaulted: str) -> dict[str, Any]:
+    """Return the arguments of `context` for a rotation."""
+    chosen = {"key_type": kind, "key_size": size, "defaulted": defaulted}
+    return {"new_key": "tde-2", "chosen": chosen}
+
+
+@pytest.mark.parametrize(
+    ("versions", "new", "option"),
+    [
+        ([key(WEST, kty="RSA-HSM")], rotation("RSA", 3072, "key_type"), "key_type=RSA-HSM"),
+        (  # the protector counts, not the newest version
+            [key(WEST, kty="RSA-HSM"), key(WEST, version=V2)],
+            rotation("RSA", 3072, "key_type"),
+            "key_type=RSA-HSM",
+        ),
+        ([key(WEST, kty="", enabled=False)], rotation("RSA", 3072, "key_type"), "key_type=RSA-HSM"),
+        ([key(WEST, bits=3072)], rotation("RSA", 2048, "key_size"), "key_size=3072"),
+    ],
+)
+def test_a_default_that_may_weaken_the_protector_makes_no_plan(versions, new, option):
+    with pytest.raises(InputError) as refused:
+        context(Pair(versions), **new)
+    assert f"--input {option}" in refused.value.hint
+
+
+def test_the_defaults_replace_a_software_key_without_a_warning():
+    world = Pair([key(WEST, key_ops=WRAPS)])
+    (finding,) = findings("new-key", world, **rotation("RSA", 3072, "key_type", "key_size"))
+    assert finding.severity is Severity.OK
+
+
+def test_a_weaker_key_that_a_person_chose_is_a_warning_for_each_change():
+    world = Pair([key(WEST, kty="RSA-HSM", bits=3072, key_ops=WRAPS)])
+    found = findings("new-key", world, **rotation("RSA", 2048))
+    assert [(finding.severity, finding.message) for finding in found] == [
+        ("warn", f"the new key is a software key (RSA), and tde/{V1} is RSA-HSM"),
+        ("warn", f"the new key has 2048 bits, and tde/{V1} has 3072"),
+    ]
+
+
+def test_the_gate_names_every_change_and_shows_no_json():
+    world = Pair([key(WEST, key_ops=("export", *WRAPS), exportable=True)])
+    ctx = context(world, **rotation("RSA-HSM"))
+    shown = {
+        name: describe(name, asyncio.run(REGISTRY.observers[name](ctx)), FACTS[name])
+        for name in ("vault-pair", "new-key")
+    }
+    assert shown["new-key"] == [
+        "The new key tde-2 is RSA-HSM with 3072 bits, and permits unwrapKey and wrapKey.",
+        f"The new key is RSA-HSM, and tde/{V1} is RSA.",
+        f"The new key has 3072 bits, and tde/{V1} has 2048.",
+        f"The new key does not permit export, and tde/{V1} does.",
+        f"The new key is not exportable, and tde/{V1} is.",
+    ]
+    assert [line[-1] for line in shown["vault-pair"]] == ["."] * 4
+
+
+@pytest.mark.parametrize("operations", [WRAPS, ("sign", *WRAPS)])
+def test_a_new_key_permits_only_the_operations_of_the_old_one(operations):
+    world = Pair([key(WEST, key_ops=operations)])
+    ctx = replace(context(world, new_key="tde-2"), values={"kind": "RSA", "size": 3072})
+    create = REGISTRY.actions["keyvault.create_key"]
+    asyncio.run(create.start(ctx))
+    assert world.first[-1].key_ops == operations
+    assert create.manual(ctx).endswith(f"--ops {' '.join(operations)}")
+
+
+@pytest.mark.parametrize(
+    ("world", "text"),
+    [
+        (Pair(), "kv-ne lacks the older key tde"),
+        (Pair(deleted_names=("tde",)), "kv-ne has only a deleted key tde"),
+        (Pair(second=[key(NORTH, n="AQ")]), "kv-ne has another key of the name tde"),
+        (Pair([key(WEST), key(WEST, version=V2)], COPY), "lacks versions of it"),
+        (Pair([], COPY), "kv-we lacks the older key tde"),
+    ],
+)
+def test_a_rotation_warns_of_an_older_key_that_only_one_vault_has(world, text):
+    (found,) = findings("vault-old-keys", world, new_key="tde-2")
+    assert (found.severity, text in found.message) == (Severity.WARN, True)
+    (copied,) = findings("vault-old-keys", Pair(second=COPY), new_key="tde-2")
+    assert copied.severity is Severity.OK

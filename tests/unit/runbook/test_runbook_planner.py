@@ -9,7 +9,7 @@ import pytest
 
 from drengine.errors import AzureError, InputError, LimitExceeded
 from drengine.model.canonical import Json, JsonObject, canonical
-from drengine.model.catalogue import Catalogue
+from drengine.model.catalogue import DEFAULTED, Catalogue, Parameter
 from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.runbook import Runbook, RunClass
 from drengine.runbook.loader import load_runbook
@@ -613,3 +613,12 @@ async def test_only_children_that_others_wait_for_take_longer_than_until_the_key
     assert (fan["expected_ms"], fan["faster"]["expected_ms"]) == (12 * 60_000, 6 * 60_000)
     leg = summary["key_path"][-1]
     assert leg["expected_ms"] * leg["times"] == (6 + 4) * 60_000
+
+
+@pytest.mark.parametrize(("given", "defaulted"), [({}, ["of"]), ({"stage": "full"}, [])])
+async def test_a_discovery_can_tell_a_default_from_the_same_value_given(world, given, defaulted):
+    parameters = (Parameter("of", "key"), DEFAULTED)
+    world.catalogue = replace(world.catalogue, discoveries={"sql.groups": parameters})
+    world.texts["parent"] = PARENT.replace('of: "${inputs.target}"', 'of: "${inputs.stage}"')
+    await world.plan(target="hsm-new", **given)
+    assert world.asked == [("sql.groups", {"of": "full", "defaulted": defaulted})]

@@ -137,3 +137,9 @@ def test_a_purge_or_restore_is_a_point_of_no_return_unless_it_cleans_up(name, st
     alone = replace(runbook.step(step), clean_up=False, needs=(), when=None)
     assert step not in irreversible_actions(runbook, catalogue())
     assert step in irreversible_actions(replace(runbook, steps=(alone,)), catalogue())
+
+
+def test_the_plan_of_a_rotation_checks_the_type_and_size_with_which_the_key_is_created():
+    rotation = shipped("keyvault-pair-rotate")
+    checked, created = rotation.discovery[0].with_, rotation.step("create-key").with_
+    assert (checked["key_type"], checked["key_size"]) == (created["kind"], created["size"])

@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 from drengine.model.canonical import plain
 from drengine.model.findings import format_count
 from drengine.model.hsm_roles import BUILT_IN
+from drengine.model.key_properties import KeyReplacement, find_changes
 from drengine.model.marks import marks_in
 from drengine.model.plan_summary import CommandLine, ComparedOption, GateEffect
 from drengine.model.records import is_excerpt
@@ -426,6 +427,50 @@ def _describe_abandoned_hsm(fact: Any) -> Iterator[str]:
     yield f"It has {'its' if fact['domain'] else 'no'} security domain."
 
 
+def _describe_new_key(fact: KeyReplacement | None) -> Iterator[str]:
+    """Yield what a rotation's new key is like, and how it differs from the keys that it replaces.
+
+    A change that weakens the key is also a warning of the gate's rule.
+    """
+    if fact is None:
+        return
+    new = fact["new"]
+    if new["kind"]:
+        kind = new["kind"]
+        if new["bits"]:
+            kind += f" with {new['bits']} bits"
+        if new["curve"]:
+            kind += f" on the curve {new['curve']}"
+        operations = join_names(new["operations"] or ["the default operations"])
+        yield f"The new key {new['name']} is {kind}, and permits {operations}."
+    else:
+        yield f"The type and size of the new key {new['name']} are unknown."
+    if new["exportable"]:
+        yield "It may be exportable, like the key's newest version."
+    changes = find_changes(fact)
+    yield from (f"{change.text[0].upper()}{change.text[1:]}." for change in changes)
+    if fact["old"] and not changes:
+        names = join_names(old["name"] for old in fact["old"])
+        yield f"Its type, size, operations and exportability are those of {names}."
+
+
+def _describe_vault_pair(fact: Any) -> Iterator[str]:
+    """Yield the two vaults, each instance's protector and future vault, and the keys to copy."""
+    first, second = fact["vaults"]
+    yield (
+        f"Keys are copied from the vault {first['name']} ({first['location']}) to"
+        f" {second['name']} ({second['location']})."
+    )
+    for instance in fact["instances"]:
+        yield (
+            f"{instance['name']} ({instance['role'].lower()}, {instance['location']}) will use"
+            f" {instance['vault'] or 'neither vault'}. Its protector is now"
+            f" {instance['protector'] or 'managed by the service'}."
+        )
+    if fact["keys"]:
+        yield f"Keys that the group uses now: {join_names(key['name'] for key in fact['keys'])}."
+
+
 def _no_sentences(_fact: Any) -> tuple[str, ...]:
     """Say nothing; the fact's unusual and unknown keys are still shown in full."""
     return ()
@@ -444,6 +489,8 @@ _HSM: Final = Wording(
     "name exists id uri location provisioning provisioned activation purge_protection tenant"
     " soft_delete_days run_tag bypass default_action public_access" + _DELETED,
 )
+_KEY: Final = "name kind bits curve operations exportable"
+_NEW_KEY: Final = Wording(_describe_new_key, _keys_below("new", _KEY) + _keys_below("old", _KEY))
 _STANDBY: Final = "source exists standby_of state refreshed_at"
 _ROLE: Final = "principal role scope of"
 _ROLES: Final = "inventory_at key_roles_known" + _keys_below("roles", _ROLE)
@@ -503,5 +550,15 @@ FACTS: Final[Mapping[str, Wording]] = {
     "planned-changes": Wording(_describe_changes, "hsm changes left_to_people new"),
     "standby-roles": Wording(_describe_standby_roles, _ROLES),
     "accepted-missing": Wording(_describe_accepted_missing, "item resource"),
+    # The rules of these gates report whatever is wrong with a vault, a key or the new key's name.
+    "vault-pair": Wording(
+        _describe_vault_pair,
+        _keys_below("vaults", "name location geography tenant purge_protection lets_in premium")
+        + _keys_below("instances", "name role location protector rotates vault")
+        + _keys_below("keys", "name versions kind bits enabled expires in_second")
+        + _keys_below("new_key", "name made_by taken_in deleted_in"),
+    ),
+    "new-key": _NEW_KEY,
+    "new-version": _NEW_KEY,
 }
 """The wording of each known fact, in the order in which the facts are shown."""
