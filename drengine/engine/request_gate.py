@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from drengine.engine.ask_again import describe_asking_again, read_gate_in_mid_run
 from drengine.engine.context import (
     RunContext,
     evaluate_rules,
@@ -35,14 +36,18 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
     gate = step.gate
     if gate is None:
         raise TypeError(f"step {step_id} is no gate")
+    asked_again = describe_asking_again(active_run, step_id)
     with active_run.env.collect() as exchanges:
         try:
             question = evaluate_text(
                 gate.ask, expression_scope(active_run.chain.state, active_run.part)
             )
             reads = active_run.reads_for_gate(step_id)
-            facts = await read_step_facts(active_run, step_id, gate.facts, reads)
-            findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
+            if asked_again and (asked_again["done"] or asked_again["begun"]):
+                facts, findings = await read_gate_in_mid_run(active_run, step_id, gate, reads)
+            else:
+                facts = await read_step_facts(active_run, step_id, gate.facts, reads)
+                findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
         except DrError as error:
             record_failure(active_run, step_id, error, exchanges)
             return
@@ -72,6 +77,8 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
         request["context"] = dict(context)
         if _may_rejection_end_run(state):
             request["context"]["reject_ends_run"] = True
+    if asked_again:
+        request.setdefault("context", {})["asked_again"] = asked_again
     request["digest"] = digest(request)
     record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
 

@@ -11,6 +11,7 @@ from drengine.model.catalogue import NO_NEEDS, Needs
 from drengine.model.findings import Findings
 from drengine.model.ids import RunId
 from drengine.model.known import SignedEstate
+from drengine.model.own_work import OwnWork
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass, Step
 
@@ -48,6 +49,8 @@ class RuleContext:
         where: the tenant, subscription and principal of the sign-in.
         steps: the runbook's steps. Find a step by what it does, because its author chooses its id.
         signed: what the kit's owners had signed when the plan was created.
+        own_work: what the run has changed so far. It is empty unless a gate asks again after steps
+            behind it have begun. A fact must not use it, because facts are compared later.
     """
 
     run_class: RunClass
@@ -61,6 +64,7 @@ class RuleContext:
     outputs: Mapping[str, JsonObject] = field(default_factory=dict)
     steps: Sequence[Step] = ()
     signed: SignedEstate = field(default_factory=SignedEstate)
+    own_work: OwnWork = field(default_factory=OwnWork)
 
     def first_outputs(self, action: str) -> JsonObject:
         """Return the first non-empty outputs of a step with this action; else an empty dict."""

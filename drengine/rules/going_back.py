@@ -14,7 +14,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import BACKUPS, DOCS, SAFETY, Rule, RuleContext, rule_of
-from drengine.rules.hsm import backup_fits
+from drengine.rules.hsm import RESTORE_IS_DONE, backup_fits
 from drengine.rules.key_users import users_of_lost_keys
 from drengine.shell import command
 
@@ -82,6 +82,8 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
     # its own that the input `give_up_keys` doesn't name, or if a consumer needs a version that
     # would be lost. Other differences warn. A key version is [key name, version].
     difference, rule = facts["key-difference"], "keys-kept"
+    if ctx.own_work.has_finished("hsm.restore"):
+        return (ok(rule, RESTORE_IS_DONE),)
     source, target = difference["source"], difference["target"]
     if difference["unread"]:
         return (_comparison_failure(rule, difference, ctx),)
@@ -244,7 +246,8 @@ def keys_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A restore replaces all keys: those that the earlier backup lacks are gone."""
     # Blocks if restoring the earlier backup would remove a key version that a consumer or a TDE
     # protector needs. Losing other versions, or not knowing what would be lost, warns.
-    del ctx
+    if ctx.own_work.has_finished("living.restore"):
+        return (ok("keys-lost", RESTORE_IS_DONE),)
     users = facts["earlier-users"]
     return (*users_of_lost_keys("keys-lost", users), *_lost_key_findings(facts["earlier"], users))
 

@@ -24,6 +24,8 @@ from drengine.model.times import DAY_MS, instant_ms, utc_seconds
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
+RESTORE_IS_DONE: Final = "this run's restore is done, and it replaces no more keys"
+
 
 def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The cheaper way first: an HSM that lives or is soft-deleted need not be rebuilt.
@@ -35,6 +37,8 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     # region and still responds. A state that can't be read warns, too.
     source = facts["source-hsm"]
     rule, name = "source-not-recoverable", source["name"]
+    if ctx.own_work.has_acted("practice.create"):
+        return (ok(rule, f"{name} is the practice HSM that this run has created"),)
     if deleted := source["soft_deleted"]:
         text = (
             f"{name} is only soft-deleted (until {deleted['scheduled_purge_date']}):"
@@ -461,6 +465,8 @@ def _format_age(ms: int) -> str:
 def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H03: a full restore replaces everything, so the target must hold nothing."""
     # Blocks if the target has any key. If the input `overwrite` names the target, it only warns.
+    if ctx.own_work.has_finished("hsm.restore"):
+        return (ok("H03", RESTORE_IS_DONE),)
     names = facts["target-keys"]["names"]
     overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:

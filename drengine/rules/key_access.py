@@ -235,6 +235,11 @@ def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not access["instances"]:
         text = f"no SQL Managed Instance was found that uses a key of {access['hsm']['name']}"
         return (block(_RULE, text, "Check its name: az sql mi tde-key show -g RG --mi INSTANCE"),)
+    # The fact is what the run read at its start, so it still has the causes that the run removed.
+    if any(step.is_done for step in ctx.own_work.steps_with("sql.restore_access")):
+        remaining = [cause for cause in causes if cause.fix is not Fix.RUN]
+        text = "this run has removed the causes that it can remove"
+        return (*_cause_findings(remaining, ctx), ok(_RULE, text))
     if causes:
         return tuple(_cause_findings(causes, ctx))
     if inaccessible := _inaccessible_instances(access["instances"]):

@@ -159,7 +159,6 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """H06: the target can be placed, before anybody is woken up to approve."""
     # Blocks if the provider Microsoft.KeyVault isn't usable, the resource group is missing, or the
     # region doesn't offer Managed HSM. An unreadable provider or a possibly full quota warns.
-    del ctx
     place, rule = facts["target-place"], "H06"
     group, location = place["group"], place["location"]
     if not place["usable"]:
@@ -185,7 +184,7 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = "the provider Microsoft.KeyVault is being registered, region by region"
         return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
     count = (facts.get("target-neighbours") or {}).get("hsms", 0)
-    if count >= _USUAL_QUOTA:
+    if count >= _USUAL_QUOTA and not ctx.own_work.has_finished("hsm.create"):
         text = (
             f"the subscription has {count} Managed HSMs in {location}, with those that are"
             f" deleted and not purged, and may have {_USUAL_QUOTA} unless it was raised"

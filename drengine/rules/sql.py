@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
@@ -230,6 +230,20 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
     return findings
 
 
+def _switched_instances(ctx: RuleContext) -> set[str]:
+    """Return the names of the instances whose protector this run has switched."""
+    names = set()
+    for step in ctx.own_work.steps_with("sql.set_protector"):
+        if not step.is_done:
+            continue
+        members: Any = given_object(step.values, "group").get("members", ())
+        for member in members:
+            # The step for the primary also switches a standalone instance.
+            if (member.get("role") == "Secondary") == (step.values.get("role") == "Secondary"):
+                names.add(str(member["name"]))
+    return names
+
+
 def window_start_ms(
     logged_ms: int | None, incident_ms: int | None, *, is_partly_logged: bool
 ) -> int | None:
@@ -255,7 +269,7 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
     """
     inaccessible, window_ms = losses["inaccessible"], ctx.inputs.get("autoheal_window")
     if not inaccessible:
-        if cached := losses["cached"]:
+        if cached := set(losses["cached"]) - _switched_instances(ctx):
             count = format_count(len(cached), "instance has", "instances have")
             text = f"{count} only a cached key of the lost HSM"
             return (warn("T02", text, KEEP_CACHED_KEY),)
@@ -343,7 +357,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
             " data encryption, 'Revalidate key' brings its databases back."
         )
         findings.append(warn("switch", text, advice))
-    findings += _rotation_warnings(instances)
+    findings += _rotation_warnings(instances, _switched_instances(ctx))
     return tuple(findings) or (ok("switch", "no known problem blocks the switch"),)
 
 
@@ -507,10 +521,13 @@ def _format_names(names: Sequence[str]) -> str:
     return f"{', '.join(names[:_MAX_NAMES])}{more}"
 
 
-def _rotation_warnings(instances: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+def _rotation_warnings(
+    instances: Sequence[Mapping[str, Any]], switched: Collection[str]
+) -> Iterator[Finding]:
     """G03: warn if only some members of a group rotate their protector automatically.
 
-    That doesn't stop this switch, but it can block later rotations.
+    That doesn't stop this switch, but it can block later rotations. `switched` names the instances
+    that this run has already switched.
     """
     groups: dict[str, list[Mapping[str, Any]]] = {}
     for instance in instances:
@@ -518,6 +535,8 @@ def _rotation_warnings(instances: Sequence[Mapping[str, Any]]) -> Iterator[Findi
             groups.setdefault(instance["group"], []).append(instance)
     for group, members in groups.items():
         rotating_now = [str(instance["name"]) for instance in members if instance["rotates"]]
+        if any(instance["name"] in switched for instance in members):
+            rotating_now = []  # in a half-switched group, only the state after the switch counts
         # The switch turns automatic rotation off for each protector that it changes (`moves`).
         rotating_later = [
             str(instance["name"])

@@ -147,13 +147,16 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{name} has key versions that are newer than the backup of {backup_at}"
         return (block(rule, f"{text}: {format_names(younger)}", instead),)
     findings: list[Finding] = []
-    if backup_at == standby["refreshed_at"]:
+    is_restored = ctx.own_work.has_finished("standby.refresh")
+    if backup_at == standby["refreshed_at"] and not is_restored:
         text = f"{name} has already received the backup of {backup_at}"
         advice = "Restoring it again helps only if keys were deleted or changed on the standby."
         findings.append(warn(rule, text, advice))
     if deleted := standby["deleted"]:
         text = f"{name} has key versions that the inventory doesn't list: {format_names(deleted)}"
         advice = "If the backup lacks them, too, they remain only in the restore point."
+        if is_restored:
+            advice = "They may have come with the backup."
         findings.append(warn(rule, text, advice))
     if standby["state"] == StandbyState.TAKEN_OVER:
         text = f"a takeover has marked {name} as taken over"
@@ -221,12 +224,20 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
             " mhsm-standby-catch-up"
         )
         findings.append(warn(rule, text, advice))
-    if standby["state"] == StandbyState.TAKEN_OVER:
+    if standby["state"] == StandbyState.TAKEN_OVER and not _has_marked_takeover(ctx):
         text = f"{name} has taken over already, or a run has begun it"
         findings.append(warn(rule, text, "The run switches only what is not yet switched."))
     keys = f"the keys of {standby['standby_of']} as of {standby['refreshed_at']}"
     text = f"{name} in {standby['location']} has {keys}"
     return (*findings, ok(rule, text))
+
+
+def _has_marked_takeover(ctx: RuleContext) -> bool:
+    """Whether this run has marked the standby as taken over, as opposed to finding it marked."""
+    return any(
+        step.has_acted and step.values.get("state") == StandbyState.TAKEN_OVER
+        for step in ctx.own_work.steps_with("standby.mark")
+    )
 
 
 def _rebuild_advice(source: str) -> str:

@@ -19,6 +19,9 @@ from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
 INSTEAD_OF_ADOPTING: Final = (
     "Plan without the input `adopt`, and with another target_hsm: the run then creates a new HSM."
 )
+UNKNOWN_DOMAIN: Final = "it has a security domain that run did not upload, so that it is not known"
+UNKNOWN_ADMINISTRATORS: Final = "may administer it, and that run did not ask for that"
+"""Two of the `problems` in the fact `abandoned-hsm`. The second follows a list of principals."""
 
 
 def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -30,6 +33,8 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
     if check["name"].lower() == str(ctx.inputs["source_hsm"]).lower():
         return (_old_name_available(facts, check),)
     if deleted := check["soft_deleted"]:
+        if ctx.own_work.has_acted("hsm.delete_copy"):
+            return (ok(rule, f"{check['name']} is the HSM that this run has deleted again"),)
         text = (
             f"{check['name']} is soft-deleted until {deleted['scheduled_purge_date']}: the name"
             " is taken until then"
@@ -149,17 +154,24 @@ def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only an HSM whose security domain and administrators are known is taken over."""
     # To adopt is to reuse the HSM that an earlier, abandoned run created. Blocks if that HSM has
     # any of the `problems` that the fact lists. There is no finding if the plan adopts none.
-    del ctx
     hsm = facts["abandoned-hsm"]
     if not hsm:
         return ()
     rule, name = "adoptable", hsm["name"]
-    if problems := hsm["problems"]:
+    if problems := [problem for problem in hsm["problems"] if not _is_own_doing(problem, ctx)]:
         return (
             block(rule, f"{name} can't be adopted: {'; '.join(problems)}", INSTEAD_OF_ADOPTING),
         )
     domain = "has the security domain of this plan" if hsm["domain"] else "has no security domain"
     return (ok(rule, f"{name}, which run {hsm['run']} created and left, {domain}"),)
+
+
+def _is_own_doing(problem: str, ctx: RuleContext) -> bool:
+    """Whether this run has caused a problem of the HSM that it has adopted."""
+    if problem == UNKNOWN_DOMAIN:
+        return ctx.own_work.has_acted("securitydomain.upload")
+    # A restore replaces all role assignments with those of the backup.
+    return problem.endswith(UNKNOWN_ADMINISTRATORS) and ctx.own_work.has_finished("hsm.restore")
 
 
 RULES: Final[tuple[Rule, ...]] = (

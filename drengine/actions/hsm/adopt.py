@@ -47,7 +47,7 @@ from drengine.model.ids import region_key
 from drengine.model.known_inputs import domain_digest
 from drengine.model.run import StepStatus
 from drengine.model.times import utc_seconds
-from drengine.rules.target import INSTEAD_OF_ADOPTING
+from drengine.rules.target import INSTEAD_OF_ADOPTING, UNKNOWN_ADMINISTRATORS, UNKNOWN_DOMAIN
 from drengine.shell import command
 
 _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")
@@ -198,7 +198,7 @@ async def _hsm_problems(
     if hsm.provisioning_state.lower() in FAILED_STATES:
         problems.append(f"it is {hsm.provisioning_state}: {hsm.status_message}")
     if is_active and not abandoned["domain"]:
-        problems.append("it has a security domain that run did not upload, so that it is not known")
+        problems.append(UNKNOWN_DOMAIN)
     if abandoned["domain"] and not is_active:
         problems.append(
             f"it is {hsm.activation_status}, although that run gave it a security domain"
@@ -208,9 +208,7 @@ async def _hsm_problems(
     roles = await ctx.cloud.hsm(hsm.uri).role_assignments() if is_active else ()
     principals = admins | {role.principal.lower() for role in roles}
     if unexpected := sorted(principals - set(abandoned["administrators"])):
-        problems.append(
-            f"{', '.join(unexpected)} may administer it, and that run did not ask for that"
-        )
+        problems.append(f"{', '.join(unexpected)} {UNKNOWN_ADMINISTRATORS}")
     if ctx.where.principal.lower() not in admins:
         problems.append("this principal is not among its administrators")
     if region_key(hsm.location) != region_key(str(ctx.inputs["location"])):

@@ -12,6 +12,7 @@ from drengine.app.decisions.prose.wording import (
     FACTS,
     OTHER_WAY,
     SAID_BY_FACT,
+    Wording,
     describe,
     describe_hsms,
     first_rows,
@@ -54,6 +55,21 @@ class Prose:
         yield from (f"✗ {line}" for line in self.failed_checks)
 
 
+def _describe_asking_again(asked_again: Any) -> Iterator[str]:
+    """Yield why a gate asks again, and which of the steps behind it are done or have begun."""
+    yield f"This gate asks again: {asked_again['why'].removesuffix('.')}."
+    done, begun = asked_again["done"], asked_again["begun"]
+    if done:
+        yield f"Already done, and not repeated: {'; '.join(done)}."
+    if begun:
+        yield f"Begun, and not finished: {'; '.join(begun)}."
+    if done or begun:
+        yield "You approve the rest of the run. The state of Azure now includes these changes."
+
+
+_ASKED_AGAIN: Final = Wording(_describe_asking_again, "why done begun")
+
+
 def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     """Return a gate's request as sentences for an approver: facts, warnings and failed checks.
 
@@ -63,7 +79,10 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         shown: the whole request; empty if only the signed statement is at hand.
         asked: what the signature is bound to, which includes the facts.
     """
-    context = shown.get("context", {})
+    context = dict(shown.get("context", {}))
+    lines = []
+    if "asked_again" in context:
+        lines += describe("asked_again", context.pop("asked_again"), _ASKED_AGAIN)
     findings = shown.get("findings", ())
     # A sentence of the context is left out if one of the facts says the same in more detail.
     context_sentences = [
@@ -72,7 +91,7 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         if not asked.facts.get(SAID_BY_FACT.get(sentence, ""))
     ]
     names = names_in([context, asked.facts])
-    lines = list(describe_hsms(context))
+    lines += describe_hsms(context)
     # Another recovery option that would be in time, and values that no owner has signed.
     warnings = [line for line in context_sentences if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
 

@@ -280,6 +280,14 @@ def _describe_hsm(fact: Any) -> Iterator[str]:
         yield sentences
 
 
+def _describe_deleted_hsm(fact: Any) -> Iterator[str]:
+    """Yield since when an HSM is soft-deleted, or that it has been recovered."""
+    if fact["soft_deleted"] is None and fact["state"]:
+        yield f"{fact['name']} is no longer deleted."
+    else:
+        yield from _describe_hsm(fact)
+
+
 def _describe_standby(fact: Any) -> Iterator[str]:
     """Yield whose keys a standby has, as of when, and the key versions it lacks or may lose."""
     yield (
@@ -498,7 +506,7 @@ _ROLES: Final = "inventory_at key_roles_known" + _keys_below("roles", _ROLE)
 FACTS: Final[Mapping[str, Wording]] = {
     "source-hsm": _HSM,
     "deleted-hsm": Wording(
-        _describe_hsm, "name deleted_by" + _DELETED, "lost_group state activation"
+        _describe_deleted_hsm, "name deleted_by" + _DELETED, "lost_group state activation"
     ),
     "planned": Wording(
         _describe_planned_copy, "source target resource_group location backup container storage"

@@ -143,3 +143,8 @@ def test_a_warning_is_a_sentence_but_names_and_commands_stay_as_they_are():
     findings = [{"severity": "warn", "message": one, "advice": then} for one, then in given]
     found = prose(findings=findings, context={"source": "prod"})
     assert found.warnings == ("The key is old. Rotate it.", "prod is private. Run: az login")
+
+
+def test_an_hsm_that_the_run_has_recovered_is_no_longer_shown_as_deleted():
+    fact = {"name": "old", "soft_deleted": None, "state": "Succeeded", "activation": "Active"}
+    assert prose({"deleted-hsm": fact}).lines[0] == "old is no longer deleted."
