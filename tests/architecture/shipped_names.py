@@ -31,6 +31,7 @@ EXCEPTIONS = {
     "action": {
         "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
         "model/catalogue.py": "commands and manual tasks are part of the runbook format",
+        "runbook/needed_outputs.py": "says which outputs need --set, without loading the actions",
         "app/plans/follow_up.py": "finds the proof of the keys in a recovery's journal",
         "app/decisions/prose/wording.py": "the approver's sentences about what an action grants",
         "app/plans/routine.py": "lists the changes that a routine run may make",

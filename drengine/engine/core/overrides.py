@@ -38,7 +38,7 @@ def unread_outputs(runbook: Runbook, state: RunState, step: Step) -> dict[str, t
 
 
 def settable_outputs(runbook: Runbook, step: Step) -> dict[str, type]:
-    """Return the outputs that a person may give for a step that drengine hasn't done."""
+    """Return the outputs that a person may give for a step that the engine has not done."""
     outputs = outputs_to_verify(step) | outputs_read_by(runbook.steps, step)
     return _settable_only(outputs, runbook, step)
 
