@@ -86,8 +86,11 @@ def void_gate(active_run: RunContext, invalid_gate: InvalidGate) -> None:
 
 
 def checked_gates(active_run: RunContext, step: Step) -> CheckedGates | None:
-    """Return what the intent of a step's request records about its gates; None if it has none."""
-    gates = _gates_to_check(active_run, step)
+    """Return what the intent of a step's request records about its gates; None if it has none.
+
+    A request uses up only the approvals of its nearest gates, as their first request or switch.
+    """
+    gates = [gate for gate in _gates_to_check(active_run, step) if gate.is_nearest]
     if not gates:
         return None
     seqs = {(str(gate.state.run), gate.step.id): gate.state.head.seq for gate in gates}

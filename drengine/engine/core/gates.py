@@ -52,11 +52,13 @@ class GuardingGate:
     Attributes:
         state: the state of the run that has the gate: the step's own run, or a parent.
         is_direct: whether the step, or the parent's step that runs it, has the gate in its `needs`.
+        is_nearest: false for a parent's direct gate if a child has a nearer one on each path.
     """
 
     state: RunState
     step: Step
     is_direct: bool
+    is_nearest: bool
 
     @property
     def step_state(self) -> StepState:
@@ -134,7 +136,7 @@ def guarding_gates(lineage: Sequence[RunStep]) -> list[GuardingGate]:
         for gate in nearest.gates:
             is_direct = gate.id in place.step.needs
             if inherits or is_direct:
-                gates.append(GuardingGate(place.state, gate, is_direct))
+                gates.append(GuardingGate(place.state, gate, is_direct, is_nearest=inherits))
         inherits = inherits and nearest.inherits
     return gates
 
