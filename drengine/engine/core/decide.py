@@ -126,6 +126,13 @@ class _RunSnapshot:
         return not why_not_sending(self.state, cleans_up=self.cleans_up)
 
     @property
+    def may_drive_children(self) -> bool:
+        """Whether child runs that have started may continue. A parent's gate doesn't stop that."""
+        if self.session.stopping or self.session.parent_stopped:
+            return False
+        return not why_not_sending(self.state, cleans_up=self.cleans_up)
+
+    @property
     def halted(self) -> str:
         """Why a parent run allows nothing to start. Only its pause or end stops a clean-up."""
         if self.cleans_up and not self.session.parent_stopped:
@@ -241,6 +248,8 @@ def decide(
             if session.stopping and not isinstance(next_command, Append):
                 # The service may take arbitrarily long, so this is left to the next process.
                 wake_times_ms.append(now_ms)
+            elif isinstance(next_command, Append) and next_command in commands:
+                continue  # two fan-outs have found the same gate invalid
             else:
                 commands.append(next_command)
     wake_at_ms = min(wake_times_ms, default=None)
@@ -560,7 +569,7 @@ def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) ->
     has_too_many_failures = _has_too_many_failures(run, step, newly_parked)
     if len(ended) == len(names):
         return _end_fan_out(run, step, step_state, names)
-    if not run.may_begin:
+    if not run.may_drive_children:
         return _NOTHING
 
     # Canaries go first, and must finish. Children with `first: true` go next, but block no others
@@ -579,7 +588,9 @@ def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) ->
     startable.sort(key=lambda name: child_key(step.id, name) in run.session.failed_before)
     if has_too_many_failures:  # start no new child; those that have started run to their end
         startable = [name for name in startable if name in step_state.children]
-    if not startable and not running:
+    # A child that waits may be waiting for this step's gate, which then has to ask again.
+    stop_reasons = {run.session.parked[child_key(step.id, name)] for name in parked}
+    if not startable and not running and StopReason.WAITING not in stop_reasons:
         return _NOTHING
 
     own_gates = guarding_gates([RunStep(run.runbook, run.state, step)])
@@ -588,7 +599,7 @@ def _decide_fanning_out(run: _RunSnapshot, step: Step, step_state: StepState) ->
         return _record(
             run.runbook.step(invalid_gate.gate), RecordType.GATE_VOIDED, why=invalid_gate.why
         )
-    if run.waits_for_gate(step):
+    if run.halted or run.waits_for_gate(step):
         startable = [name for name in startable if name in step_state.children]
     return _start_children(run, step, startable, len(running))
 

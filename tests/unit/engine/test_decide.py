@@ -364,7 +364,8 @@ def test_a_run_says_where_a_child_waits_and_for_what():
     child = "change/change"
     waits_for = ("approve: 0 of 2 approvals", "below/approve: 0 of 1 approvals")
     waits = DriverSession(parked={child: StopReason.WAITING}, parked_for={child: waits_for})
-    asked = ask(change(S.FANNING_OUT), session=waits)
+    approved = StepState("ask", S.SUCCEEDED, gate=GateState(3, "d", {}))
+    asked = ask(state(ask=approved, change=StepState("change", S.FANNING_OUT)), session=waits)
     assert asked.reasons[-2:] == tuple(f"change/{each}" for each in waits_for)
 
 
