@@ -10,7 +10,7 @@ JOBS ?= 2
 PYTEST_ARGS ?=
 
 .PHONY: help drill test test-all test-rest announce lint types contracts packages suites
-.PHONY: bench simulate readiness nights permissions pdf dist offline share pages docs locks versions clean
+.PHONY: bench simulate gates readiness nights permissions pdf dist offline share pages docs locks versions clean
 
 help:
 	@echo "make drill      destroy, recover and protect an embedded lab; evidence in build/drill"
@@ -112,6 +112,9 @@ reseeding: $(READY)
 FIRST ?= 0
 simulate: $(READY)
 	@cd tests && ../$(BIN)/python -m campaigns.simulation --seeds $(or $(SEEDS),100000) --first $(FIRST) --jobs $(JOBS)
+
+gates: $(READY)
+	@cd tests && ../$(BIN)/python -m campaigns.gates --seeds $(or $(SEEDS),10000) --first $(FIRST) --jobs $(JOBS)
 
 pdf: $(DRILL)
 	@sh .ci/install $(BIN)/python .ci/pdf.lock
