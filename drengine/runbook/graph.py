@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
+from typing import Final
 
 from drengine.errors import ExpressionError
 from drengine.model.runbook import Runbook, Step, StepKind
@@ -12,21 +14,22 @@ from drengine.runbook.expression_syntax import parse_template
 from drengine.runbook.problems import Problems
 from drengine.runbook.suggest import did_you_mean, quote_text
 
+_MOST_CACHED: Final = 32
+
 
 def upstream(runbook: Runbook) -> dict[str, frozenset[str]]:
     """Map each step id to the ids of all steps that are done before it. There must be no cycle."""
-    ids = [step.id for step in runbook.steps]
-    bit = {step_id: 1 << index for index, step_id in enumerate(ids)}
-    masks: dict[str, int] = {}
-    for step in in_order(runbook):
-        mask = 0
-        for need in step.needs:
-            mask |= bit[need] | masks[need]
-        masks[step.id] = mask
-    return {
-        step_id: frozenset(other for other in ids if bit[other] & mask)
-        for step_id, mask in masks.items()
-    }
+    return dict(_upstream(tuple((step.id, step.needs) for step in runbook.steps)))
+
+
+# A run asks again for each step, and a forecast for each plan.
+@lru_cache(maxsize=_MOST_CACHED)
+def _upstream(needs_of_steps: tuple[tuple[str, tuple[str, ...]], ...]) -> dict[str, frozenset[str]]:
+    needs = dict(needs_of_steps)
+    above: dict[str, frozenset[str]] = {}
+    for step_id in TopologicalSorter(needs).static_order():
+        above[step_id] = frozenset(needs[step_id]).union(*(above[need] for need in needs[step_id]))
+    return above
 
 
 def in_order(runbook: Runbook) -> list[Step]:
