@@ -13,7 +13,7 @@ import pytest
 from campaigns.faults.judge import ONCE
 from campaigns.fleet.stage import stage
 from replay.promised.program import ROOT, Program
-from replay.promised.release import RELEASED, extract, why_not
+from replay.promised.release import RELEASED, released_code, why_not
 from replay.promised.story import Story, client_environment, plain_environment, to_the_gate, told
 from support.brokers import Redis
 
@@ -93,8 +93,7 @@ def test_workers_end_a_recovery_that_a_release_began_on_one_host(release, postgr
         made = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="released-")))
         folder, moved = made / "story", made / "run.tar"
         folder.mkdir()
-        extract(release, made / "released")
-        with told(made / "released", folder) as story:
+        with released_code(release) as root, told(root, folder) as story:
             to_the_gate(story)
             story.operator.json("journal", "export", story.run, "--out", moved, "--hand-over")
         lab = commands.up(folder / "lab", fast=True, ends_with_caller=True)
@@ -111,6 +110,8 @@ def test_workers_end_a_recovery_that_a_release_began_on_one_host(release, postgr
         later.run, approved = story.run, set()
 
         def has_ended():
+            if fleet.status(story.run) != "waiting":  # far cheaper than the command below
+                return not fleet.open_runs()
             for run, step, _, roles in later.waiting():
                 if fleet.status(story.run) == "waiting" and (run, step) not in approved:
                     approved.add((run, step))

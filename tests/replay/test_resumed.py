@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import json
 import tempfile
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from replay.promised.kit_samples import WITH_KIT
 from replay.promised.kit_story import FIRST_GATE, FOLLOW_UP_GATES, OWN_STEP, UNLOCK, told_with_a_kit
 from replay.promised.program import ROOT
-from replay.promised.release import RELEASED, extract, why_not
+from replay.promised.release import RELEASED, released_code, why_not
 from replay.promised.story import GATE, to_the_end, to_the_gate, told
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -31,14 +30,10 @@ def folder():
         yield Path(made)
 
 
-@contextmanager
-def released_code(release):
-    """Yield the code of a release, and delete it afterwards, so that nothing continues with it."""
+@pytest.fixture(autouse=True)
+def _needs_history(release):
     if reason := why_not(release):
         pytest.skip(reason)
-    with tempfile.TemporaryDirectory(prefix="released-") as made:
-        extract(release, Path(made))
-        yield Path(made)
 
 
 @pytest.mark.parametrize("release", RELEASED)

@@ -105,8 +105,9 @@ def test_a_trust_folder_takes_in_one_more_person(kept):
 def test_a_template_of_that_time_gets_all_that_it_uses(kept):
     """Whoever has changed a template keeps it: today's code must fill it in."""
     root = kept.folder / "own-templates"
+    # The bytecode stays valid in the copy. Another process may be writing some of it.
     for name in ("drengine", "runbooks", "templates"):
-        shutil.copytree(ROOT / name, root / name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(ROOT / name, root / name, ignore=shutil.ignore_patterns("*.pyc.*"))
     shutil.copy(ROOT / "pyproject.toml", root)
     shutil.copytree(kept.folder / "templates", root / "templates", dirs_exist_ok=True)
     env = {"DRENGINE_HOME": str(kept.folder / "waiting"), "DRENGINE_LAB": str(kept.folder / "lab")}

@@ -16,11 +16,19 @@ from pathlib import Path
 from typing import Any
 
 from replay.promised.shapes import Shape, merged, shape_of
+from support import launcher
+from support.launcher.shortcuts import CHEAP_ROUNDS
 
 ROOT = Path(__file__).resolve().parents[3]
-_GUARD = ROOT / "tests" / "support" / "network_guard"
 _WORKER = Path(__file__).with_name("worker.py")
 _BEGIN_SECONDS = 30
+
+
+def _worker_command(root: Path) -> list[str]:
+    """Return the command line of a worker; only this checkout's code can be a fork."""
+    if root == ROOT:
+        return launcher.module_command("replay.promised.worker", root, CHEAP_ROUNDS)
+    return [sys.executable, "-P", str(_WORKER), str(root), str(CHEAP_ROUNDS)]
 
 
 class Program:
@@ -46,11 +54,11 @@ class Program:
         self._holds = False
         self._log = Path(tempfile.mkstemp(prefix="said-", suffix=".log", dir=folder)[1])
         self._out = self._log.with_suffix(".out")
-        path = os.pathsep.join((str(root), str(_GUARD)))
+        path = os.pathsep.join((str(root), str(launcher.GUARD)))
         more = {name: os.environ[name] for name in ("DRENGINE_LEAK_LOG",) if name in os.environ}
         with self._log.open("wb") as log:
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", str(_WORKER), str(root)],
+            self._process = launcher.Command(
+                _worker_command(root),
                 env={**environment, **more, "PYTHONPATH": path, "COLUMNS": "100"},
                 cwd=folder,
                 stdin=subprocess.PIPE,

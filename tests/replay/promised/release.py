@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import atexit
 import io
 import shutil
 import subprocess
 import tarfile
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 from replay.promised.program import ROOT
@@ -44,3 +49,25 @@ def extract(commit: str, to: Path) -> None:
     )
     with tarfile.open(fileobj=io.BytesIO(made.stdout)) as archive:
         archive.extractall(to, filter="data")
+
+
+@contextmanager
+def released_code(commit: str) -> Iterator[Path]:
+    """Yield the code of a release, and take it away afterwards, so that nothing continues with it.
+
+    It is only moved aside, so that the next test finds it compiled.
+    """
+    kept = _kept_code(commit)
+    root = kept.rename(kept.with_name("released"))
+    try:
+        yield root
+    finally:
+        root.rename(kept)
+
+
+@cache
+def _kept_code(commit: str) -> Path:
+    folder = Path(tempfile.mkdtemp(prefix="released-"))
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    extract(commit, folder / "kept")
+    return folder / "kept"

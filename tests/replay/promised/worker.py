@@ -1,8 +1,8 @@
 """One process that carries out command lines of the drengine in a folder, one after another.
 
-Started by path, with the folder of a checkout as its argument; loading Azure's libraries once
-and not for each command is what makes a whole recovery quick. The only names it takes from a
-version are the entry point in its pyproject.toml, and what lies behind that.
+Usage: python worker.py CHECKOUT ROUNDS. Loading Azure's libraries once and not for each command
+is what makes a whole recovery quick. The only names it takes from a version are the entry point in
+its pyproject.toml, what lies behind that, and the rounds of PBKDF2, which it sets to ROUNDS.
 
 A line of standard input is a request, a line of standard output the answer, both in JSON.
 What the commands print goes to files.
@@ -22,7 +22,9 @@ import click
 import jinja2
 import jinja2.defaults
 
-ROOT = Path(sys.argv[1]).resolve()
+ROOT, ROUNDS = Path(sys.argv[1]).resolve(), int(sys.argv[2])
+_ENCRYPTION = ("keyfiles/encryption", "private_key_encryption", "lockedkeys")
+"""The names that the module with the rounds has had."""
 sys.path.insert(0, str(Path(__file__).parent))
 shapes = importlib.import_module("shapes")
 sys.path.pop(0)
@@ -82,6 +84,8 @@ def _parameter(parameter: click.Parameter, context: click.Context) -> dict[str, 
     kind = info["type"]
     long = [name for name in parameter.opts if name.startswith("--")]
     names = [name for name in parameter.opts if name not in long[1:]]  # further ones are additions
+    if "--help" in names:  # click adds -h only to a command that has been called
+        names = ["--help"]
     found = {
         "name": "/".join([*names, *parameter.secondary_opts]),
         "argument": info["param_type_name"] == "argument",
@@ -102,6 +106,7 @@ def _parameter(parameter: click.Parameter, context: click.Context) -> dict[str, 
 
 def listed_errors() -> dict[str, Any]:
     """Return every error code with the exit code that it has by itself."""
+    listed_commands()  # imports the modules that define errors
     found = {}
     for module in list(sys.modules.values()):
         for what in list(vars(module).values()):
@@ -127,8 +132,22 @@ def _watch_templates() -> None:
     jinja2.Template.render = noting  # type: ignore[method-assign]
 
 
+def _set_rounds() -> None:
+    name = next(name for name in _ENCRYPTION if (ROOT / "drengine" / f"{name}.py").exists())
+    importlib.import_module(f"drengine.{name.replace('/', '.')}").ROUNDS = ROUNDS
+
+
+_LISTS = {
+    "file": lambda: entry.__file__,
+    "commands": listed_commands,
+    "errors": listed_errors,
+    "templates": lambda: templates,
+}
+
+
 def main() -> None:
     """Answer until the input ends."""
+    _set_rounds()
     _watch_templates()
     answers = os.fdopen(os.dup(1), "w", encoding="utf-8")
     os.dup2(2, 1)
@@ -137,13 +156,7 @@ def main() -> None:
         if "arguments" in asked:
             answer: Any = carry_out(asked["arguments"], asked["out"], asked["environment"])
         else:
-            package = importlib.import_module(_module.partition(".")[0])
-            answer = {
-                "file": str(package.__file__),
-                "commands": listed_commands(),
-                "errors": listed_errors(),
-                "templates": templates,
-            }[asked["ask"]]
+            answer = _LISTS[asked["ask"]]()
         answers.write(json.dumps(answer) + "\n")
         answers.flush()
 
