@@ -136,6 +136,7 @@ def _shortcuts() -> Iterator[None]:
     """Make drengine as cheap in this process as it is in the launcher's forks."""
     with pytest.MonkeyPatch.context() as patch:
         shortcuts.use_cheap_passphrases(patch.setattr)
+        shortcuts.hash_installation_once(patch.setattr)
         shortcuts.fork_own_children(launcher.module_command, patch.setattr)
         yield
     launcher.close_shared()

@@ -13,7 +13,8 @@ Both kinds have the network guard. A fork differs from a new interpreter in thes
 
 - Everything is imported already, so a missing import or an import cycle doesn't show.
 - All forks of a launcher have one hash seed, and so the same order of sets.
-- Key files have few rounds, and labs share RSA keys; see `shortcuts.py`.
+- Key files have few rounds, labs share RSA keys, and a daily check's PDF is a placeholder; see
+  `shortcuts.py`.
 - It doesn't get the client's user, resource limits, tracer, controlling terminal or Python options,
   and always writes UTF-8.
 - It has its own process group. Killing the client's group kills the fork, but not its children.

@@ -19,6 +19,7 @@ from pathlib import Path
 from jinja2 import TemplateError
 
 import drengine
+from drengine import installation
 from support.launcher import client, fork, shortcuts
 
 # Not azure.cli.core, which reads AZURE_CONFIG_DIR while it is imported; only what it uses.
@@ -84,6 +85,9 @@ def main() -> None:
     import_product()
     folder = str(Path.cwd())
     shortcuts.use_cheap_passphrases()
+    shortcuts.print_plans_only_on_request()
+    shortcuts.hash_installation_once()
+    installation.build_name()  # for all forks
     shortcuts.fork_own_children(lambda *words: client.command_line(folder, *words))
     gc.freeze()  # forks don't scan, and so don't copy, what they have inherited
     gc.enable()

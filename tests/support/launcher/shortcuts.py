@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
+import sys
 import tempfile
 import threading
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine import shell
+from drengine import installation, shell
 from drengine.ceremony.workers import spawn
 from drengine.keyfiles import encryption
 from drengine.lab import keypool
@@ -19,6 +22,7 @@ from drengine.lab.tls import private_bytes
 
 CHEAP_ROUNDS = 1000
 _ENROLL = "drengine.ceremony.workers.enroll"
+_PRINTING_COMMANDS = frozenset({"card", "recovery-plan"})
 
 SetAttribute = Callable[[object, str, object], None]
 
@@ -46,6 +50,27 @@ def fork_own_children(
 ) -> None:
     """Have the launcher start drengine's own child processes: labs, drill engines and senders."""
     set_attribute(shell, "module_command", module_command)
+
+
+def hash_installation_once(set_attribute: SetAttribute = setattr) -> None:
+    """Remember the digest of drengine's own files, which each run and each ceremony records."""
+    set_attribute(installation, "files_sha256", cache(installation.files_sha256))
+
+
+def print_plans_only_on_request() -> None:
+    """Lay a recovery plan out as PDF, which takes seconds, only in a command that is there to print.
+
+    The edition that a daily check puts into the kit gets a placeholder, which nobody reads.
+    """
+    document = sys.modules["drengine.app.recovery_plan.document"]
+    real_pdf_of = document.pdf_of
+
+    def pdf_of(page: str, at_ms: int) -> bytes:
+        if _PRINTING_COMMANDS.intersection(sys.argv):
+            return real_pdf_of(page, at_ms)
+        return f"%PDF-1.7\n% {hashlib.sha256(page.encode()).hexdigest()}\n".encode()
+
+    document.pdf_of = pdf_of
 
 
 def share_rsa_keys(stock: Path, lab: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import sys
+from functools import lru_cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -11,6 +12,7 @@ import pytest
 from support.memory_store import MemoryStore
 from support.stamp_authority import Authority
 
+from drengine.evidence.bundle import verify_folder
 from drengine.evidence.facts.collect import collect
 
 HERE = Path(__file__).parent
@@ -23,6 +25,14 @@ def load(name):
         sys.modules[known] = importlib.util.module_from_spec(spec)
         spec.loader.exec_module(sys.modules[known])
     return sys.modules[known]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _parse_each_report_once():
+    """Hundreds of tests verify copies of one bundle, and its report takes a third of that time."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(verify_folder, "read_numbers", lru_cache(4)(verify_folder.read_numbers))
+        yield
 
 
 @pytest.fixture(scope="session")
