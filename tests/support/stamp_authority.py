@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.server
 import subprocess
 import threading
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -103,10 +104,11 @@ def serve():
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_POST(self):
                 made = answer(self.rfile.read(int(self.headers["Content-Length"])))
-                self.send_response(200)
-                self.send_header("Content-Length", str(len(made)))
-                self.end_headers()
-                self.wfile.write(made)
+                with suppress(ConnectionError):  # the client has stopped waiting
+                    self.send_response(200)
+                    self.send_header("Content-Length", str(len(made)))
+                    self.end_headers()
+                    self.wfile.write(made)
 
             def log_message(self, *_):
                 pass
