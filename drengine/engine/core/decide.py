@@ -179,21 +179,30 @@ class _RunSnapshot:
     def spec(self, step: Step) -> ActionSpec:
         return self.specs[step.action]
 
-    def are_needs_done(self, step: Step) -> bool:
+    def are_needs_done(self, step: Step, *, is_passed_over: bool = False) -> bool:
         """Whether the steps that a step needs are done.
 
         In a rollback, a clean-up step waits only for other clean-up steps and requests in flight.
+
+        Parameters:
+            is_passed_over: whether the step was skipped or marked as done. A gate before it that is
+                asking again then counts as done: `waits_for_gate` decides who has to wait for it.
         """
         if self.cleans_up:
             return may_clean_up(self.runbook, step, self.state)
         for need in step.needs:
             need_state = self.state.steps[need]
+            has_ever_passed = need_state.ended_ms is not None
+            if is_passed_over and has_ever_passed and self.runbook.step(need).gate:
+                continue
             if not need_state.status.is_done:
                 return False
             # A person can skip a step or mark it as done at any time. It counts only once its own
             # needs are done, or later steps would overtake those.
             may_be_early = need_state.status is StepStatus.SKIPPED or bool(need_state.marked_by)
-            if may_be_early and not self.are_needs_done(self.runbook.step(need)):
+            if may_be_early and not self.are_needs_done(
+                self.runbook.step(need), is_passed_over=True
+            ):
                 return False
         return True
 

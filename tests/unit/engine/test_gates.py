@@ -187,10 +187,11 @@ def test_a_revoked_key_stops_the_steps_far_behind_its_gate(then):
     assert run.drive().stop_reason is StopReason.DONE
 
 
-def test_a_protective_request_leaves_while_its_gate_asks_again():
-    run = waiting_after_one_request(
-        "ordinary", step("then") + step("backup", "protective", ", needs: [wait]")
-    )
+@pytest.mark.parametrize("needs", ["[wait]", "[wait, skipped]"])
+def test_a_protective_request_leaves_while_its_gate_asks_again(needs):
+    skipped = step("skipped", more=", needs: [ask], when: '${false}'")
+    backup = step("backup", "protective", f", needs: {needs}")
+    run = waiting_after_one_request("ordinary", step("then") + skipped + backup)
     run.revoke()
     run.append(R.GATE_VOIDED, {"step": "ask", "why": "a key was revoked"})
     steps = run.drive().state.steps
