@@ -236,6 +236,9 @@ ENDS_RUN: Final = "ends_run"
 REJECTED: Final = "DR-G020"
 """The error code of a gate that a person has rejected."""
 
+NO_CHILD_FINISHED: Final = "DR-S006"
+"""The error code of a fan-out whose child runs were all cancelled or rolled back."""
+
 NOT_NEEDED: Final = "not_needed"
 """The output that says why a precautionary step had nothing to do."""
 

@@ -37,7 +37,15 @@ from drengine.model.recorded_text import (
     is_role_assignment,
     lacks_printed_outputs,
 )
-from drengine.model.run import TO_KIT, Effect, RunState, RunStatus, StepState, UndoStatus
+from drengine.model.run import (
+    NO_CHILD_FINISHED,
+    TO_KIT,
+    Effect,
+    RunState,
+    RunStatus,
+    StepState,
+    UndoStatus,
+)
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, RunClass, Step
 from drengine.runbook.needed_outputs import (
@@ -274,8 +282,9 @@ def _is_company_step(view: RunView, state: RunState, step: str) -> bool:
 
 
 def _skip_commands(view: RunView) -> Iterator[NextCommand]:
-    """Yield a command to skip each failed step that the company has added to the runbook.
+    """Yield a command to skip each failed step that a resume may not get past.
 
+    That is a step that the company has added, or a fan-out whose children were all abandoned.
     Steps whose request may still be in progress, or whose skip was already submitted, are left out.
     Nothing is yielded during a rollback.
     """
@@ -284,11 +293,15 @@ def _skip_commands(view: RunView) -> Iterator[NextCommand]:
     for state, step in view.steps_of_open_runs:
         if not _needs_correction(step) or step.effect is Effect.IN_FLIGHT:
             continue
-        if _is_company_step(view, state, step.id) and not view.unread_signals_for(
-            state.run, step.id, "skip"
-        ):
+        if view.unread_signals_for(state.run, step.id, "skip"):
+            continue
+        if _is_company_step(view, state, step.id):
             why = "or leave it as a manual task"
-            yield next_command("drengine skip {} {} --reason TEXT", state.run, step.id, why=why)
+        elif (step.error or {}).get("code") == NO_CHILD_FINISHED:
+            why = "after you have done its work manually"
+        else:
+            continue
+        yield next_command("drengine skip {} {} --reason TEXT", state.run, step.id, why=why)
 
 
 def _exclude_member_commands(view: RunView) -> Iterator[NextCommand]:

@@ -68,6 +68,7 @@ from drengine.model.records import RecordType
 from drengine.model.run import (
     ENDS_RUN,
     LEFT_OUT,
+    NO_CHILD_FINISHED,
     Effect,
     RunState,
     RunStatus,
@@ -683,7 +684,7 @@ def _end_fan_out(
         endings = [f"{name} was {step_state.children[name].status}" for name in abandoned]
         return _fail(
             step,
-            code="DR-S006",
+            code=NO_CHILD_FINISHED,
             message=f"no child run finished: {', '.join(endings)}",
             hint=command(
                 "Finish the step manually, then: drengine skip {} {} --reason TEXT   # or mark-done"
