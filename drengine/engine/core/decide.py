@@ -338,7 +338,7 @@ def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
         reason = f"not needed: the run continued with {step.clean_up_until}"
         return _record(step, RecordType.STEP_SKIPPED, reason=reason)
     try:
-        always_asks = depends_on_override(step, run.state.steps)
+        always_asks = depends_on_override(run.lineage(step))
         if step.when is not None and not always_asks and not evaluate(step.when, run.scope):
             condition = step.when.removeprefix("${").removesuffix("}")
             reason = f"not needed: the runbook has this step only if {condition}"

@@ -14,14 +14,15 @@ of the steps in between doesn't matter, so skipping one or marking it as done op
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
+from drengine.model.canonical import Json
 from drengine.model.catalogue import RequestKind
 from drengine.model.ids import RunId
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
-from drengine.runbook.expressions import references
+from drengine.runbook.expressions import references_in
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,12 +218,43 @@ def why_compromised(step_state: StepState, state: RunState) -> str:
     return f"{step_state.id} was approved with a key that has since been revoked as compromised"
 
 
-def depends_on_override(gate: Step, steps: Mapping[str, StepState]) -> bool:
+def depends_on_override(lineage: Sequence[RunStep]) -> bool:
     """Whether a gate's `when` reads a step that a person has skipped, marked as done or resolved.
 
     Such a gate asks even if its `when` is false, or one person could decide that nobody is asked.
+    The value may have passed through the `with` of other steps, also in a parent run.
+
+    Parameters:
+        lineage: the gate, followed by the step that runs it in each parent run.
     """
+    gate = lineage[0].step
     if gate.gate is None or gate.when is None:
         return False
-    step_ids = {path[1] for path in references(gate.when) if path[0] == "steps" and path[1:]}
-    return any(steps[step_id].is_overridden for step_id in step_ids & steps.keys())
+    expressions: list[Json] = [gate.when]
+    for level, place in enumerate(lineage):
+        step_ids, input_names = _sources_of(expressions, place.runbook)
+        if any(place.state.steps[step_id].is_overridden for step_id in step_ids):
+            return True
+        if level + 1 < len(lineage):
+            arguments = lineage[level + 1].step.with_
+            expressions = [arguments.get(name) for name in input_names]
+    return False
+
+
+def _sources_of(expressions: Iterable[Json], runbook: Runbook) -> tuple[set[str], set[str]]:
+    """Return the steps and inputs that expressions read, directly or through other steps."""
+    step_ids: set[str] = set()
+    input_names: set[str] = set()
+    to_visit = list(expressions)
+    while to_visit:
+        for path in references_in(to_visit.pop()):
+            match path:
+                case ("inputs", name, *_):
+                    input_names.add(name)
+                case ("steps", step_id, *_) if step_id not in step_ids:
+                    step_ids.add(step_id)
+                    source = runbook.step(step_id)
+                    to_visit += [source.when, dict(source.with_)]
+                case _:
+                    pass
+    return step_ids, input_names

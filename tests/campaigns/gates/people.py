@@ -256,4 +256,6 @@ class People:
         if signal.kind == "resolve":
             work = self._world.work((signal.run, signal.body["step"]))
             return signal.body["found"] == (work.done > work.verified or work.done >= work.parts)
+        if signal.kind == "skip":  # nothing else gets past a fan-out without a finished child
+            return bool(self._view.states[signal.run].steps[signal.body["step"]].children)
         return signal.kind in ("approve", "deliver", "continue")

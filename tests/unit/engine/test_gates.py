@@ -11,7 +11,7 @@ from support.two_step_run import ONE, RUN, SPEC, Change, Small
 from drengine.actions.registry import REGISTRY
 from drengine.engine.chain import Chain
 from drengine.engine.core.commands import StopReason
-from drengine.engine.core.gates import nearest_gates
+from drengine.engine.core.gates import RunStep, depends_on_override, nearest_gates
 from drengine.engine.driver import drive
 from drengine.engine.run_state import read_state
 from drengine.errors import AzureError
@@ -232,6 +232,27 @@ def test_a_gate_asks_if_a_person_overrode_the_step_that_its_condition_reads(over
         run.signal(override, step="first", reason="not today")
     expected = S.AWAITING_APPROVAL if override else S.SKIPPED
     assert run.drive().state.steps["maybe"].status is expected
+
+
+@pytest.mark.parametrize(("name", "expected"), [("first", True), ("other", False)])
+def test_an_override_reaches_the_condition_of_a_child_s_gate_through_other_steps(name, expected):
+    run = gated(
+        step("first")
+        + step("other")
+        + step("second", more=", when: '${steps.first.outputs.is_risky}'")
+        + "  - {id: each, runbook: one, with: {name: '${steps.second.outputs.is_risky}'}}\n"
+    )
+    run.drive()
+    run.signal("skip", step=name, reason="not today")
+    state = run.drive().state
+    parent = run.load(run.part.runbook_text)
+    conditional_gate = "  - {id: maybe, when: \"${inputs.name != ''}\", gate: {ask: x}}\n"
+    child = run.load(ONE.replace("thing.change", "thing.switch") + conditional_gate)
+    lineage = [
+        RunStep(child, state, child.step("maybe")),
+        RunStep(parent, state, parent.step("each")),
+    ]
+    assert depends_on_override(lineage) is expected
 
 
 def test_the_shipped_actions_that_switch_or_protect_declare_it():
