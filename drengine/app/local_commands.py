@@ -114,9 +114,13 @@ class LocalCommands:
         return CommandResult(**reply)
 
     def is_running(self, name: str) -> bool:
-        """Return whether the command with this name still runs, according to its lock file."""
-        if self._path(name, "json").exists():
-            return False  # it has ended, even if a service that it started has inherited the lock
+        """Return whether the command with this name still runs, according to its lock file.
+
+        After a timeout, that includes a part of it that had left its process group.
+        """
+        with suppress(OSError, ValueError, KeyError):
+            if json.loads(self._path(name, "json").read_bytes())["exit_code"] is not None:
+                return False  # it has exited, even if a service that it started holds the lock
         with suppress(FileNotFoundError), self._path(name, "lock").open("rb") as lock:
             return not try_lock(lock.fileno())
         return False

@@ -310,6 +310,23 @@ def test_a_command_that_prints_outlives_its_process_and_leaves_its_result(local,
     assert local.stored_result("lost", "2") is None
 
 
+def test_a_part_of_a_command_that_survives_its_timeout_counts_as_running(local, pipe):
+    # GNU `timeout` also puts its child into another process group.
+    text = "import subprocess, sys; "
+    text += "subprocess.run(['cat', sys.argv[1]], start_new_session=True, close_fds=False)"
+
+    async def time_out_once_started() -> tuple[int | None, bool]:
+        running = asyncio.create_task(local.run(call(text, str(pipe), name="lost", seconds=3600)))
+        with await asyncio.to_thread(pipe.open, "w"):
+            loop = asyncio.get_running_loop()
+            real_time = loop.time
+            loop.time = lambda: real_time() + 7200
+            return (await running).exit_code, local.is_running("lost")
+
+    assert asyncio.run(time_out_once_started()) == (None, True)
+    assert asyncio.run(local.wait_for("lost", 600))
+
+
 def test_a_read_only_command_waits_for_the_one_that_outlived_its_process(local, pipe):
     again = CommandCall("lost", ("ls", f"{pipe}.done"), {}, 600)
     with engine_killed(local, pipe, ""):
