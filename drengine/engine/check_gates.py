@@ -16,6 +16,7 @@ from drengine.engine.core.gates import (
     InvalidGate,
     expired,
     first_invalid_gate,
+    gate_without_given_values,
     guarding_gates,
     must_be_renewed,
 )
@@ -42,7 +43,9 @@ def invalid_gate_in_journal(active_run: RunContext, step: Step) -> InvalidGate |
     for gate in gates:
         if must_be_renewed(gate, kind, now_ms, _with_children(active_run.env.store, gate.state)):
             return expired(gate)
-    return None
+    if step.kind is not StepKind.ACTION:
+        return None
+    return gate_without_given_values(active_run.lineage(step.id), kind)
 
 
 async def drifted_gate(
@@ -81,8 +84,12 @@ def void_gate(active_run: RunContext, invalid_gate: InvalidGate) -> None:
     """
     owner = _owner_of(active_run, invalid_gate.run)
     is_approved = owner.chain.state.steps[invalid_gate.gate].status is StepStatus.SUCCEEDED
-    if is_approved and not invalid_gate.was_decided_again:
-        record_step(owner, RecordType.GATE_VOIDED, invalid_gate.gate, {"why": invalid_gate.why})
+    if not is_approved or invalid_gate.was_decided_again:
+        return
+    body: dict[str, Any] = {"why": invalid_gate.why}
+    if invalid_gate.given:
+        body["given"] = [value._asdict() for value in invalid_gate.given]
+    record_step(owner, RecordType.GATE_VOIDED, invalid_gate.gate, body)
 
 
 def checked_gates(active_run: RunContext, step: Step) -> CheckedGates | None:

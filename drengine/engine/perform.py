@@ -45,7 +45,7 @@ from drengine.errors import (
     UnknownOutcome,
 )
 from drengine.model.canonical import JsonObject, digest
-from drengine.model.catalogue import READ_COMMAND, ActionSpec
+from drengine.model.catalogue import ActionSpec
 from drengine.model.cloud import Exchange, Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, all_hold
 from drengine.model.ids import RunId
@@ -94,12 +94,12 @@ async def run_read_action(active_run: RunContext, step_id: str) -> None:
     """Run an action that only reads, and record its outputs. It needs no intent.
 
     An error is recorded as a failure of the step. A failed command counts as transient, so the
-    step's retry policy applies. A command is held like a request if one of its gates is void.
+    step's retry policy applies. A guarded action is held if one of its gates is void.
     """
     step, _ = active_run.step(step_id)
-    if step.action == READ_COMMAND and _hold_if_gate_is_void(active_run, step_id):
-        return
     action = active_run.env.registry.actions[step.action]
+    if action.spec.is_guarded and _hold_if_gate_is_void(active_run, step_id):
+        return
     with active_run.env.collect() as exchanges:
         try:
             ctx = replace(active_run.step_context(step_id), cloud=active_run.recent_reads(step_id))

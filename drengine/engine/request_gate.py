@@ -18,8 +18,9 @@ from drengine.engine.environment import Environment
 from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.model.canonical import digest
+from drengine.model.findings import Finding, warn
 from drengine.model.records import RecordType, with_excerpts
-from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, RunState
+from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, GivenValue, RunState
 from drengine.model.runbook import Gate, RunClass
 from drengine.runbook.gate_context import gate_context
 from drengine.runbook.production import question_at
@@ -55,6 +56,7 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
     if state.steps[step_id].generation != step_state.generation:
         return  # another file was delivered during the reads, so the facts are outdated
 
+    findings += tuple(map(_given_value_warning, step_state.values_to_show))
     plan = active_run.env.plan
     path = (*state.first_record["path"], step_id)
     request: dict[str, Any] = {
@@ -81,6 +83,15 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
         request.setdefault("context", {})["asked_again"] = asked_again
     request["digest"] = digest(request)
     record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
+
+
+def _given_value_warning(value: GivenValue) -> Finding:
+    """Return the warning that shows approvers an output which a person gave with `--set`."""
+    return warn(
+        "given-value",
+        f"a person gave the output {value.name} of step {value.step} ({value.run}): {value.text}",
+        "The next switch or irreversible step uses this value. Approve only if it is right.",
+    )
 
 
 def _may_rejection_end_run(state: RunState) -> bool:

@@ -292,6 +292,12 @@ class ActionSpec:
             raise ValueError(f"action '{self.name}' has no bool parameter '{when}'")
 
     @property
+    def is_guarded(self) -> bool:
+        """Whether it waits for its gates: it sends, starts a command, or has people switch."""
+        is_switch = self.request_kind is RequestKind.SWITCH
+        return self.changes or is_switch or self.name == READ_COMMAND
+
+    @property
     def changes(self) -> bool:
         """Whether the action changes anything, as opposed to only reading."""
         return self.repeat is not Repeat.READ

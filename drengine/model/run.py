@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import RequestKind
@@ -178,6 +178,15 @@ class GateState:
         return len(self.approvers) >= self.approvals_needed(required)
 
 
+class GivenValue(NamedTuple):
+    """An output that a person gave with `--set`; `text` is its value as JSON."""
+
+    run: str
+    step: str
+    name: str
+    text: str
+
+
 @dataclass(frozen=True, slots=True)
 class CheckedGates:
     """The gates that were checked before a request, as its intent records them.
@@ -319,6 +328,9 @@ class StepState:
         marked_by, marked_evidence: who last reported that it was done manually, and the SHA-256 of
             their evidence.
         is_overridden: whether a person has skipped it, marked it as done, or reported its result.
+        given_outputs: the outputs that people gave in such reports.
+        values_to_show: for a gate, the given values for which it was voided. Each later request of
+            the gate shows them.
         unread_until_ms: if the last poll failed, until when polling is retried; else 0.
         last_code: the service's error code of the last failure; kept when the next attempt starts.
         ask, expects: what a delivery asks for, and what it must match.
@@ -372,6 +384,8 @@ class StepState:
     marked_by: str = ""
     marked_evidence: str = ""
     is_overridden: bool = False
+    given_outputs: JsonObject = field(default_factory=dict)
+    values_to_show: tuple[GivenValue, ...] = ()
     ask: str = ""
     expects: JsonObject = field(default_factory=dict)
     attested: tuple[tuple[str, str], ...] = ()

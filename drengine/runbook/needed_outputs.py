@@ -20,10 +20,12 @@ from drengine.shell import NextCommand, next_command
 _BACKUPS: Final = frozenset(
     {"hsm.backup", "living.backup", "practice.backup", "standby.backup"},
 )
-"""The actions whose verification fails without the `folder` that only the backup job names."""
+"""The actions whose `folder` a later guard accepts as the point to go back to."""
 
 _STORING_ACTIONS: Final = frozenset(
     {
+        # An older backup would look like a new one, but lack the keys that were created since.
+        *(*_BACKUPS, "readiness.backup", "recovery.backup"),
         "practice.activate",
         "readiness.inventory",
         "recovery.inventory",
@@ -40,7 +42,6 @@ _FIND_LATE_GROUPS: Final = "sql.find_late_groups"
 
 _TYPES: Final[Mapping[str, Mapping[str, type]]] = {
     **{action: {"exit_code": int} for action in COMMANDS},
-    **{action: {"taken_ms": int} for action in (*_BACKUPS, "readiness.backup", "recovery.backup")},
     "hsm.add_region": {"ready_ms": int, "endpoints": int},
     "living.restore": {"lost_keys": list, "partly_lost_keys": list},
     "standby.attach": {"attached": bool},
@@ -65,13 +66,13 @@ OutputTypes = Mapping[str, type]
 
 
 def outputs_read_by(readers: Iterable[Step], step: Step) -> dict[str, type]:
-    """Return the outputs of a step that expressions of `readers` can't do without."""
+    """Return the outputs of a step that `readers` can't do without."""
     types = _TYPES.get(step.action, {})
     if step.kind is StepKind.RUNBOOK:
         types = {"children": list}
     if step.action == _FIND_LATE_GROUPS:
         return {}
-    outputs: dict[str, type] = {}
+    outputs: dict[str, type] = {"folder": str} if step.action in _BACKUPS else {}
     for reader in readers:
         for text in expression_texts(reader):
             for name in _outputs_in(text, step.id):
@@ -102,8 +103,6 @@ def _required_references(expression: Node) -> list[Reference]:
 
 def outputs_to_verify(step: Step) -> dict[str, type]:
     """Return the outputs without which a step's own verification fails."""
-    if step.action in _BACKUPS:
-        return {"folder": str}
     return dict.fromkeys(declared_outputs(step), str)
 
 

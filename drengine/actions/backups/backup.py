@@ -160,19 +160,11 @@ class BackUpHsm(OfOneHsm):
         """Check that the backup's folder has blobs, and output `folder` and `taken_ms`.
 
         An empty folder blocks. If this machine can't list the container, the step passes with a
-        warning. A folder that a person gave with `mark-done` must be a backup of this HSM.
+        warning.
         """
         folder = str(ctx.outputs[ctx.step].get("folder", ""))
-        taken_ms = _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms
-        if ctx.marked_evidence and folder:
-            name = (await self.hsm(ctx)).name
-            if not is_folder_of(name, folder):
-                why = f"folder {folder!r} is no backup of {name}"
-                return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
-            # The backup may be old, and must not count as one that was taken just now.
-            taken_ms = min(taken_ms, folder_time_ms(folder) or 0)
         contents = await folder_facts(with_writable_container(ctx), folder) if folder else {}
-        outputs = {"folder": folder, "taken_ms": taken_ms}
+        outputs = {"folder": folder, "taken_ms": _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms}
         if contents.get(UNLISTED):
             advice = "Only the HSM's backup job, which succeeded, shows that it was written."
             return Verified((warn("target-backup", unlisted_text(folder), advice),), outputs)

@@ -15,7 +15,7 @@ from drengine.actions.sqlserver.estate import CLUSTER, PRIMARY, SECONDARY
 from drengine.errors import AzureError, Waiting
 from drengine.installation import template_folder
 from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
 from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.times import instant_ms, utc_seconds
@@ -400,6 +400,7 @@ REPOINT: Final = Repoint(
         title="Have people run the scripts on a SQL Server",
         restores_access=True,
         in_production="has SQL Server credentials changed",
+        request_kind=RequestKind.SWITCH,
         parameters=(
             Parameter("instance", "the instance, as `sqlserver.instances` found it", type="object"),
             Parameter("client_id", "the provider's application in Microsoft Entra", type="string"),

@@ -17,7 +17,7 @@ from drengine.app.decisions.submit import ActingPerson, SubmitResult, new_signal
 from drengine.app.home import Home
 from drengine.app.library import catalogue
 from drengine.app.secrets import SecretResolver
-from drengine.app.status.next_commands import after_signal, answer_commands
+from drengine.app.status.next_commands import after_signal, answer_commands, is_answered
 from drengine.app.status.planned import UNREADABLE, dependent_steps, runbook_of
 from drengine.app.status.view import RunView, read_run
 from drengine.engine.core.gates import GuardingGate, RunStep, unpassed_gates
@@ -25,7 +25,7 @@ from drengine.errors import DrError, GuardError, InputError, InputFileError, Lim
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
-from drengine.model.run import Effect, StepState
+from drengine.model.run import Effect, StepState, StepStatus
 from drengine.model.runbook import InputType, RunClass, Step
 from drengine.runbook.check_expressions import outputs_of
 from drengine.runbook.input_types import looks_secret
@@ -279,6 +279,7 @@ class HoldingGate:
 def holding_gates(sent: SubmitResult) -> list[HoldingGate]:
     """Return the gates that guard the step of an override, and have not passed.
 
+    A gate doesn't count if its approvals are submitted, and only wait for a process to read them.
     None holds a rollback, and none is known if the runbook can't be read.
     """
     view = sent.view
@@ -286,9 +287,19 @@ def holding_gates(sent: SubmitResult) -> list[HoldingGate]:
         return []
     try:
         gates = unpassed_gates(_lineage(view, sent.signal.run, str(sent.signal.body["step"])))
-        return [_describe_gate(view, gate) for gate in gates]
+        return [_describe_gate(view, gate) for gate in gates if not _has_approvals(view, gate)]
     except UNREADABLE:  # the signal is submitted, so a plan that doesn't fit must not fail it now
         return []
+
+
+def _has_approvals(view: RunView, gate: GuardingGate) -> bool:
+    """Whether enough approvals for an open gate are submitted, and no other decision."""
+    run, step_state = gate.state.run, gate.step_state
+    if step_state.status is not StepStatus.AWAITING_APPROVAL:
+        return False
+    if view.unread_signals_for(run, step_state.id, "reject", "withdraw"):
+        return False
+    return is_answered(view, run, step_state)
 
 
 def _lineage(view: RunView, run: RunId, step_id: str) -> list[RunStep]:

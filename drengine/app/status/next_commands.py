@@ -427,7 +427,7 @@ def answer_commands(view: RunView, run: RunId, step: StepState) -> Iterator[Next
     """
     if not (step.status.is_waiting or step.status.is_stuck):
         return
-    if view.states[run].status.is_over or _is_answered(view, run, step):
+    if view.states[run].status.is_over or is_answered(view, run, step):
         return
     if step.status.is_waiting and view.rolls_back:
         return  # nothing more is started, whatever the answer is
@@ -508,11 +508,7 @@ def _approval_commands(view: RunView, run: RunId, step: StepState) -> Iterator[N
 def _script_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield the commands that write scripts for people; one covers all children of a step."""
     for state, step in view.steps_of_open_runs:
-        if (
-            not awaits_manual_scripts(step)
-            or view.rolls_back
-            or _is_answered(view, state.run, step)
-        ):
+        if not awaits_manual_scripts(step) or view.rolls_back or is_answered(view, state.run, step):
             continue
         run_and_step = (str(state.run), step.id)
         if state.run.count("/") > 1:  # a child that is one of several is called ROOT/STEP/ITEM
@@ -596,7 +592,7 @@ _SIGNED_ELSEWHERE: Final = (
 )
 
 
-def _is_answered(view: RunView, run: RunId, step: StepState) -> bool:
+def is_answered(view: RunView, run: RunId, step: StepState) -> bool:
     """Whether the submitted answers are sufficient and only wait for a process to read them."""
     # Marking a step as done manually also resolves an unknown outcome, but never a gate.
     other_kinds = ("mark",) if step.status is S.UNKNOWN or awaits_manual_scripts(step) else ()

@@ -61,7 +61,7 @@ from drengine.engine.core.scope import (
 )
 from drengine.errors import DrError, Waiting
 from drengine.model.canonical import Json
-from drengine.model.catalogue import READ_COMMAND, ActionSpec, Repeat
+from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.ids import root_of
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType
@@ -149,11 +149,11 @@ class _RunSnapshot:
 
         Reading is never blocked, nor is the probe for a request that may have had an effect.
         """
-        if step.kind is StepKind.RUNBOOK or step.action == READ_COMMAND:
+        if step.kind is StepKind.RUNBOOK:
             return bool(unpassed_gates(self.lineage(step)))
-        if step.kind is not StepKind.ACTION or not self.spec(step).changes:
+        if step.kind is not StepKind.ACTION or not self.spec(step).is_guarded:
             return False
-        if self.state.steps[step.id].effect is not Effect.NONE:
+        if self.spec(step).changes and self.state.steps[step.id].effect is not Effect.NONE:
             return False
         kind = request_kind(step, self.spec(step), self.scope)
         return bool(unpassed_gates(self.lineage(step), kind))

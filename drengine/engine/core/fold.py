@@ -36,6 +36,7 @@ from drengine.model.run import (
     ChildState,
     Effect,
     GateState,
+    GivenValue,
     RunState,
     RunStatus,
     StepState,
@@ -330,8 +331,8 @@ def _on_note(state: RunState, body: Body, record: Record) -> Changes:
         return {"marked_ms": record.at_ms}
     step = state.steps.get(str(body.get("step")))
     if step is not None and ADDED_OUTPUTS in body:
-        outputs = {**step.outputs, **body[ADDED_OUTPUTS]}
-        return {"steps": {**state.steps, step.id: replace(step, outputs=outputs)}}
+        changes = _given_outputs(step, body[ADDED_OUTPUTS])
+        return {"steps": {**state.steps, step.id: replace(step, **changes)}}
     if step is None or "attached" not in body:
         return {}
     return {"steps": {**state.steps, step.id: replace(step, **_attachment_changes(step, body))}}
@@ -482,10 +483,23 @@ def _on_outcome_absent(_step: StepState, _body: Body, _record: Record) -> Change
     return {"absent_by": AbsentBy.PERSON}
 
 
-def _on_outcome_found(step: StepState, body: Body, record: Record) -> Changes:
+def _on_outcome_found(step: StepState, body: Body, _record: Record) -> Changes:
     """Apply a person's report that the request took effect."""
-    changes = _on_outputs(step, body, record)
-    return {**changes, "effect": _effect_after_report(step), "is_overridden": True}
+    return {**_given_outputs(step, body.get("outputs", {})), "effect": _effect_after_report(step)}
+
+
+def _given_outputs(step: StepState, outputs: JsonObject) -> Changes:
+    """Add the outputs of a person's report to a step, and remember that a person gave them."""
+    return {
+        "outputs": {**step.outputs, **outputs},
+        "given_outputs": {**step.given_outputs, **outputs},
+        "is_overridden": True,
+    }
+
+
+def _on_step_attested(step: StepState, body: Body, record: Record) -> Changes:
+    """Apply a second person's confirmation that the step was done manually."""
+    return {**_on_success(step, body, record), **_given_outputs(step, body.get("outputs", {}))}
 
 
 def _on_step_skipped(step: StepState, body: Body, record: Record) -> Changes:
@@ -496,9 +510,8 @@ def _on_step_skipped(step: StepState, body: Body, record: Record) -> Changes:
 def _on_step_marked(step: StepState, body: Body, record: Record) -> Changes:
     """Apply a person's report that the step was done manually, with the evidence's digest."""
     return {
-        **_on_outputs(step, body, record),
+        **_given_outputs(step, body.get("outputs", {})),
         "effect": _effect_after_report(step),
-        "is_overridden": True,
         "marked_by": record.actor,
         "marked_evidence": str(body["evidence"]),
         "began_ms": _first_began_ms(step, record),
@@ -610,7 +623,13 @@ def _on_gate_approved(step: StepState, body: Body, record: Record) -> Changes:
 
 def _on_gate_voided(step: StepState, body: Body, record: Record) -> Changes:
     """Discard a gate's request and its approvals, so that it asks again."""
-    return {**_on_detail(step, body, record), "gate": None, "outputs": {}}
+    given = (GivenValue(**value) for value in body.get("given", ()))
+    return {
+        **_on_detail(step, body, record),
+        "gate": None,
+        "outputs": {},
+        "values_to_show": (*step.values_to_show, *given),
+    }
 
 
 def _on_delivery_requested(step: StepState, body: Body, record: Record) -> Changes:
@@ -664,6 +683,7 @@ def _on_generation_ended(step: StepState, body: Body, record: Record) -> Changes
         "gate": None,
         "request_seq": -1,
         "is_overridden": False,
+        "given_outputs": _BLANK_STEP.given_outputs,
         "marked_by": "",
         "marked_evidence": "",
         "expects": _BLANK_STEP.expects,
@@ -695,7 +715,7 @@ _STEP_CHANGES: Final[Mapping[RecordType, StepChange]] = {
     RecordType.OUTCOME_ABSENT: _on_outcome_absent,
     RecordType.OUTCOME_FOUND: _on_outcome_found,
     RecordType.STEP_MARKED: _on_step_marked,
-    RecordType.STEP_ATTESTED: _on_success,
+    RecordType.STEP_ATTESTED: _on_step_attested,
     RecordType.OPERATION_POLLED: _on_operation_polled,
     RecordType.OPERATION_SUCCEEDED: _on_outputs,
     RecordType.OPERATION_FAILED: _on_failure,

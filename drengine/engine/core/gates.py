@@ -8,19 +8,20 @@ of the steps in between doesn't matter, so skipping one or marking it as done op
   irreversible request. After that, a long ceremony or observation doesn't make the gate ask again.
 - A gate that a step, or a parent's step, needs directly must be unexpired at every request.
   `engine/check_gates` also reads its facts again.
+- A switch or irreversible request uses a value from `--set` only if its gates have shown it.
 - A protective request, such as a backup, doesn't wait for a gate further back to be approved again.
 - Clean-up steps have no gates.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from drengine.model.canonical import Json
+from drengine.model.canonical import Json, canonical
 from drengine.model.catalogue import RequestKind
 from drengine.model.ids import RunId
-from drengine.model.run import RunState, StepState, StepStatus
+from drengine.model.run import GivenValue, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
 from drengine.runbook.expressions import references_in
 
@@ -84,12 +85,14 @@ class InvalidGate:
     Attributes:
         run: the run that has the gate.
         was_decided_again: whether a new, valid decision arrived while its facts were being read.
+        given: the values from `--set` that the gate must show when it asks again.
     """
 
     run: RunId
     gate: str
     why: str
     was_decided_again: bool = False
+    given: tuple[GivenValue, ...] = ()
 
     def why_for(self, run: RunId) -> str:
         """Return the reason for the journal of `run`; it names the gate's run if that differs."""
@@ -197,8 +200,8 @@ def must_be_renewed(
     approved = gate.step_state.gate
     if approved is None or kind is RequestKind.PROTECTIVE or not gate.has_expired(now_ms):
         return False
-    if "needs" not in gate.state.first_record:
-        return False  # an earlier release began the run, and didn't record the gates of requests
+    if not _is_of_this_release(gate):
+        return False  # its earlier requests didn't record their gates
     counted_kinds = {kind, RequestKind.SWITCH}
     for state in states:
         for step_state in state.steps.values():
@@ -230,15 +233,52 @@ def depends_on_override(lineage: Sequence[RunStep]) -> bool:
     gate = lineage[0].step
     if gate.gate is None or gate.when is None:
         return False
-    expressions: list[Json] = [gate.when]
+    return any(source.is_overridden for _, source in _steps_read_by(lineage, gate.when))
+
+
+def gate_without_given_values(lineage: Sequence[RunStep], kind: RequestKind) -> InvalidGate | None:
+    """Return a gate that hasn't shown a value which a person gave, and which a switch would use.
+
+    Otherwise one person could change the target of what others have approved. An irreversible
+    step counts as a switch, and so do the steps of its child runs.
+    """
+    is_marked_irreversible = any(place.step.irreversible is not None for place in lineage)
+    if kind is not RequestKind.SWITCH and not is_marked_irreversible:
+        return None
+    given = [
+        GivenValue(run, source.id, name, canonical(value).decode())
+        for run, source in _steps_read_by(lineage, dict(lineage[0].step.with_))
+        for name, value in source.given_outputs.items()
+        if source.outputs.get(name) == value  # or else drengine has read another value since
+    ]
+    if not given:
+        return None
+    for gate in guarding_gates(lineage):
+        if not gate.is_nearest or is_exempt(gate, kind) or not _is_of_this_release(gate):
+            continue
+        unseen = tuple(value for value in given if value not in gate.step_state.values_to_show)
+        if unseen:
+            names = ", ".join(value.name for value in unseen)
+            why = f"{lineage[0].step.id} would use a value that a person has given: {names}"
+            return InvalidGate(gate.state.run, gate.step.id, why, given=unseen)
+    return None
+
+
+def _is_of_this_release(gate: GuardingGate) -> bool:
+    """Whether the gate's run began with all of these rules. An upgrade voids no approval."""
+    return "needs" in gate.state.first_record
+
+
+def _steps_read_by(lineage: Sequence[RunStep], value: Json) -> Iterator[tuple[RunId, StepState]]:
+    """Yield each step whose outputs reach the expressions in `value`, with its run."""
+    expressions = [value]
     for level, place in enumerate(lineage):
         step_ids, input_names = _sources_of(expressions, place.runbook)
-        if any(place.state.steps[step_id].is_overridden for step_id in step_ids):
-            return True
+        for step_id in sorted(step_ids):
+            yield place.state.run, place.state.steps[step_id]
         if level + 1 < len(lineage):
             arguments = lineage[level + 1].step.with_
             expressions = [arguments.get(name) for name in input_names]
-    return False
 
 
 def _sources_of(expressions: Iterable[Json], runbook: Runbook) -> tuple[set[str], set[str]]:

@@ -37,6 +37,7 @@ from drengine.runbook.needed_outputs import (
     TYPE_NAMES,
     OutputTypes,
     found_command,
+    is_reserved,
     mark_done_command,
     read_output,
 )
@@ -158,6 +159,12 @@ class _StepSignal:
     def settable_outputs(self) -> OutputTypes:
         """The step's outputs that a person may give."""
         return self.outputs(lambda runbook, _, step: settable_outputs(runbook, step))
+
+    def is_reserved(self, output: str) -> bool:
+        """Whether an output of the step can come only from drengine's own work."""
+        if self.runbook is None or self.step is None:
+            return False
+        return is_reserved(self.runbook.steps, self.step, output)
 
     def outputs(self, select: Callable[[Runbook, RunState, Step], OutputTypes]) -> OutputTypes:
         """Return the step's outputs that `select` chooses; none if the runbook can't be read."""
@@ -644,14 +651,14 @@ def _why_outputs_refused(incoming: _StepSignal, required: OutputTypes) -> str:
     given = incoming.given_texts
     settable = incoming.settable_outputs
     missing = [name for name in required if name not in given]
-    # `resolve` has always taken any output. `mark-done` applies to steps that haven't begun, where
+    # `resolve` has always taken other names. `mark-done` applies to steps that haven't begun, where
     # other names could make the engine believe that it has done something.
     is_strict = incoming.signal.kind == "mark"
     for name, text in given.items():
         if looks_secret(f"{name}={text}"):
             return "a value of --set looks like a secret, which a journal must not hold"
         if name not in settable:
-            if is_strict or missing:
+            if is_strict or missing or incoming.is_reserved(name):
                 suggestion = did_you_mean(name, settable)
                 return f"{quote_text(name)} is not an output of {step_id} to set{suggestion}"
         elif (is_strict or name in required) and read_output(text, settable[name]) is None:

@@ -24,12 +24,7 @@ from drengine.actions.lookup.storage import (
 from drengine.actions.registry import REGISTRY
 from drengine.azure.subscription import parse_storage_account
 from drengine.errors import AzureError, InputError, NotAuthorized
-from drengine.model.backup_folders import (
-    folder_time_ms,
-    recorded_folders,
-    secondary_url,
-    with_reported,
-)
+from drengine.model.backup_folders import recorded_folders, secondary_url, with_reported
 from drengine.model.cloud import BlobItem
 from drengine.model.findings import STOPS, Severity
 from drengine.model.key_users import KeyUsers
@@ -291,18 +286,3 @@ def test_reported_folders_are_recorded_only_where_the_container_was_not_listed()
     unlisted = with_reported({"backups": []}, CONTAINER, [NEW, OLD])
     assert (unlisted["backups"], unlisted["backup_container"]["listed"]) == ([], False)
     assert recorded_folders(unlisted) == [OLD, NEW]
-
-
-def test_a_folder_that_a_person_gives_must_be_this_hsms_and_keeps_its_own_time(monkeypatch):
-    async def source(*_: Any) -> Any:
-        return SimpleNamespace(name="source")
-
-    backup = REGISTRY.actions["hsm.backup"]
-    monkeypatch.setattr(type(backup), "hsm", source)
-
-    def verified(folder: str) -> Any:
-        ctx = context(World(refusal=FIREWALL).cloud, outputs={"step": {"folder": folder}})
-        return asyncio.run(backup.verify(replace(ctx, marked_evidence="e")))
-
-    assert verified(OLD).outputs == {"folder": OLD, "taken_ms": folder_time_ms(OLD)}
-    assert not verified("mhsm-other-2026111010120000").findings[0].holds

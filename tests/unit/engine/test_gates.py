@@ -15,7 +15,7 @@ from drengine.engine.core.gates import RunStep, depends_on_override, nearest_gat
 from drengine.engine.driver import drive
 from drengine.engine.run_state import read_state
 from drengine.errors import AzureError
-from drengine.model.catalogue import Catalogue, Repeat, RequestKind
+from drengine.model.catalogue import Catalogue, Parameter, Repeat, RequestKind
 from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType as R
 from drengine.model.records import Signal
@@ -33,10 +33,16 @@ discovery:
 steps:
   - {id: ask, gate: {approvals: 1, ask: 'really?'}}
 """
-_SPEC = replace(SPEC, repeat=Repeat.BY_NAME, outputs=("is_risky",))
+_SPEC = replace(
+    SPEC,
+    repeat=Repeat.BY_NAME,
+    outputs=("is_risky", "name"),
+    parameters=(Parameter("on", "its target", required=False),),
+)
 SPECS = {
     f"thing.{kind}": replace(_SPEC, name=f"thing.{kind}", request_kind=kind) for kind in RequestKind
 }
+SPECS["thing.scripts"] = replace(SPECS["thing.switch"], name="thing.scripts", repeat=Repeat.READ)
 CATALOGUE = Catalogue(
     actions=SPECS,
     rules=frozenset({"G2"}),
@@ -255,13 +261,33 @@ def test_an_override_reaches_the_condition_of_a_child_s_gate_through_other_steps
     assert depends_on_override(lineage) is expected
 
 
+@pytest.mark.parametrize(("kind", "asks_again"), [("switch", True), ("ordinary", False)])
+def test_a_gate_shows_a_given_value_before_a_switch_uses_it(kind, asks_again):
+    run = gated(step("first") + step("then", kind, ", with: {on: '${steps.first.outputs.name}'}"))
+    run.sign()
+    run.append(R.STEP_MARKED, {"step": "first", "evidence": "e", "outputs": {"name": "live"}})
+    gate = run.drive().state.steps["ask"].gate
+    assert (run.sent(kind), len(gate.warnings)) == ((0, 1) if asks_again else (1, 0))
+    if asks_again:
+        assert '"live"' in gate.warnings[0]
+        run.sign()
+        assert (run.drive().stop_reason, run.sent(kind)) == (StopReason.DONE, 1)
+
+
+def test_a_revoked_key_stops_a_step_that_has_people_switch():
+    run = waiting_after_one_request("ordinary", "  - {id: then, action: thing.scripts}\n")
+    run.revoke()
+    assert run.drive().state.steps["ask"].status is S.AWAITING_APPROVAL
+    assert run.sent("scripts") == 0
+
+
 def test_the_shipped_actions_that_switch_or_protect_declare_it():
     def names(kind: RequestKind) -> set[str]:
         return {name for name, spec in REGISTRY.specs.items() if spec.request_kind is kind}
 
     assert names(RequestKind.SWITCH) == {
         *("sql.set_protector", "keyvault.set_protector", "key.replace_protector"),
-        *("consumer.repoint", "sqlmi.fail_over"),
+        *("consumer.repoint", "sqlmi.fail_over", "sqlserver.repoint"),
     }
     backups = {name for name in REGISTRY.specs if name.endswith(".backup")}
     assert names(RequestKind.PROTECTIVE) == {*backups, "key.enable", "key.link_again"}

@@ -63,10 +63,15 @@ def test_an_output_that_the_verification_reads_back_is_not_required(kind):
 
 
 @pytest.mark.parametrize("kind", ["resolve", "mark"])
-def test_a_backup_needs_its_folder(kind):
+def test_no_person_names_the_backup_before_a_restore(kind):
     run = Run("mhsm-rollback-restore", "backup-target", unknown("backup-target"))
-    assert "--set folder=VALUE" in run.refusal(kind).hint
-    assert run.after(kind, folder="mhsm-1").outputs == {"folder": "mhsm-1"}
+    assert run.after(kind, folder="mhsm-1").status is S.UNKNOWN
+    assert run.after(kind).status is S.VERIFYING
+
+
+def test_no_second_person_confirms_the_backup_before_a_restore():
+    run = Run("mhsm-rollback-restore", "backup-target", of("backup-target", MARKED, FAILURE))
+    assert run.refusal("mark").hint.endswith(f"drengine resume {RUN}")
 
 
 def test_an_unknown_outcome_is_resolved_in_the_run_that_has_the_step():
@@ -74,7 +79,7 @@ def test_an_unknown_outcome_is_resolved_in_the_run_that_has_the_step():
     child = replace(run.state, run=RunId(f"{RUN}/child"))
     hint = resolve_hint(run.runbook, child, run.runbook.step("backup-target"))
     assert [line.partition("   #")[0] for line in hint.splitlines()[1:]] == [
-        f"drengine resolve {RUN}/child backup-target --found --set folder=VALUE --reason TEXT",
+        f"drengine resolve {RUN}/child backup-target --found --reason TEXT",
         f"drengine resolve {RUN}/child backup-target --absent --reason TEXT",
     ]
 
