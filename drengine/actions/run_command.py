@@ -39,6 +39,7 @@ from drengine.model.catalogue import (
     Repeat,
 )
 from drengine.model.findings import block, ok
+from drengine.model.ids import command_name
 from drengine.model.secret import MASK, NOT_KEPT
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
@@ -228,8 +229,7 @@ def _resume_hint(ctx: StepContext, subject: str) -> str:
 
 
 def _process_name(ctx: StepContext) -> str:
-    """Return the name by which a later process finds this step's running command."""
-    return f"{ctx.run} {ctx.step}"
+    return command_name(ctx.run, ctx.step)
 
 
 def _format_arguments(values: Sequence[Any]) -> list[str]:

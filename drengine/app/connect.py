@@ -159,7 +159,7 @@ def make_environment(
         copies_to="" if copies_to is None else str(copies_to),
         copied=copied,
         commands=LocalCommands(
-            home.folder / "commands", home.lab, home.lab_variables, secrets, reporter
+            home.commands_folder, home.lab, home.lab_variables, secrets, reporter
         ),
     )
 

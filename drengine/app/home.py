@@ -167,6 +167,11 @@ class Home:
             ) from None
         return f"drengine_lab_{sha256_hex(identity['subscription'].encode())[:12]}"
 
+    @property
+    def commands_folder(self) -> Path:
+        """The folder with the locks and results of runbooks' commands."""
+        return self.folder / "commands"
+
     def process_name(self) -> str:
         """Return the name under which this process locks a run."""
         worker = f" of worker {self.worker}" if self.worker else ""

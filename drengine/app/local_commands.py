@@ -231,6 +231,11 @@ class LocalCommands:
             backstop.cancel()
         return json.loads(reply)
 
+    def report_if_running(self, name: str) -> None:
+        """Report a command that is still running, and how to end it."""
+        if self.is_running(name):
+            self._report(name, "is still running on this machine.")
+
     def _report(self, name: str, news: str) -> None:
         self.reporter.notice(f"The command of {name} {news} {self._how_to_end(name)}".strip())
 

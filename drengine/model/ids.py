@@ -92,3 +92,8 @@ def run_of_file(name: str) -> RunId:
     This reverses `run_file_name`, which works because run ids contain no `~`.
     """
     return RunId(name.removesuffix(".jsonl").replace("~", "/"))
+
+
+def command_name(run: str, step: str) -> str:
+    """Return the name by which a later process finds the running command of a step."""
+    return f"{run} {step}"

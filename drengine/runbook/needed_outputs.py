@@ -139,7 +139,7 @@ def outputs_not_read_back(
 def read_output(text: str, kind: type) -> Json:
     """Return the value of `--set NAME=TEXT` as an output of a type; None if it isn't one."""
     if kind is str:
-        return text
+        return "" if text == '""' else text
     try:
         value: Json = json.loads(text)
         canonical(value)  # a journal holds no fractions, for example

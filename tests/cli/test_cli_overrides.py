@@ -13,8 +13,10 @@ from support.sent_records import of, unknown
 from drengine.app.home import Home
 from drengine.app.status.view import read_run
 from drengine.cli.decisions.override import ask_for_outcomes
+from drengine.model.canonical import sha256_hex
 from drengine.model.records import RecordType as R
 from drengine.model.run import REJECTED
+from drengine.system import try_lock
 
 RUN = "r-0123456789ab"
 REASON = ("--reason", "seen")
@@ -198,3 +200,34 @@ def test_a_gate_that_has_passed_is_not_named(command, begin):
     begin(GATE, PLAIN).asks("approve").tell(*passed, *unknown("ticket"))
     ended = command("resolve", RUN, "ticket", "--found", *REASON, "-o", "json")
     assert ended.document["held_by"] == []
+
+
+def test_a_rejection_that_no_process_has_read_is_named(command, begin):
+    begin(GATE, PLAIN).asks("approve")
+    assert command("reject", RUN, "approve", "--as", "ada", "--yes", *REASON).code == 0
+    ended = command("skip", RUN, "ticket", *REASON, "-o", "json")
+    assert [gate["state"] for gate in ended.document["held_by"]] == ["rejected"]
+
+
+def test_a_skipped_step_gets_the_outputs_that_a_later_step_has_missed(command, begin, advised):
+    skipped = of("ticket", (R.STEP_SKIPPED, {"by": "operator:ada"}))
+    failed = of("use", (R.STEP_FAILED, {"error": {"message": "there is no id"}}))
+    told = begin(TICKET, using("${steps.ticket.outputs.id}")).tell(*skipped, *failed)
+    (found,) = advised()
+    assert (command(*filled(found)).code, given(told)) == (0, [{"id": "7"}])
+
+
+@pytest.mark.parametrize(("pair", "code"), [("id=", 3), ("id= ", 3), ('id=""', 0)])
+def test_an_empty_output_must_be_given_on_purpose(command, begin, pair, code):
+    begin(TICKET).tell(*unknown("ticket"))
+    assert command("resolve", RUN, "ticket", "--found", "--set", pair, *REASON).code == code
+
+
+def test_a_cancel_says_how_to_end_a_command_that_is_still_running(command, begin):
+    begin(TICKET).tell(*unknown("ticket"))
+    folder = Home.from_environment().commands_folder
+    folder.mkdir()
+    with (folder / f"{sha256_hex(f'{RUN} ticket'.encode())[:32]}.lock").open("w") as lock:
+        print(4711, file=lock, flush=True)
+        assert try_lock(lock.fileno())
+        assert "kill -- -4711" in command("cancel", RUN, *REASON).err

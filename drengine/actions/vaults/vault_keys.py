@@ -32,8 +32,9 @@ from drengine.actions.vaults.vault_pair import (
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import Operation, Vault, expiry_after, expiry_text
+from drengine.model.cloud import KeyVersion, Operation, Vault, expiry_after, expiry_text
 from drengine.model.findings import block, format_count, ok
+from drengine.model.key_properties import KeyProperties, find_changes, properties_of
 from drengine.model.times import utc_seconds
 from drengine.shell import command, expires_option, operations_option
 
@@ -42,6 +43,8 @@ _USE_NEW_NAME: Final = (
     "No backup can be restored over a key that exists: rotate to a key of a new name, with the"
     " runbook keyvault-pair-rotate"
 )
+
+WEAKER_KEY_ADVICE: Final = "Cancel this run, and plan again with another new_key."
 
 
 class PairAction(Action):
@@ -89,12 +92,14 @@ class CreateKey(PairAction):
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Block until the first vault lists the new key, and then output its id as `kid`."""
+        """Block until the first vault lists the new key as approved; output its id as `kid`."""
         first, _ = await read_vault_pair(ctx)
         key = protector_key(ctx)
         versions = await ctx.cloud.vaults.versions(first, key)
         if not versions:
             return Verified((block("key-created", f"{first.name} does not list {key} yet"),))
+        if why := why_weaker_than_approved(ctx, versions[-1]):
+            return Verified((block("key-created", why, WEAKER_KEY_ADVICE),), settle_ms=0)
         text = f"{first.name} has the new key {key}"
         if versions[-1].exp is not None:
             text += f", which expires at {utc_seconds(1000 * versions[-1].exp)}"
@@ -112,6 +117,21 @@ class CreateKey(PairAction):
         )
         operations = ctx.plan["pair"].get("operations", ())
         return create + operations_option(operations) + expires_option(expires)
+
+
+def why_weaker_than_approved(ctx: StepContext, key: KeyVersion) -> str:
+    """Return how a key is weaker than the new key that the gate described; empty if it isn't.
+
+    Someone else may have created it, and then marked the step as done or skipped it.
+    """
+    replacement = ctx.plan["pair"].get("replacement")
+    if replacement is None:
+        return ""  # no rotation, or its gate described no key
+    approved: KeyProperties = replacement["new"]
+    changes = find_changes(
+        {"new": properties_of(key), "old": [{**approved, "name": "the approved key"}]}
+    )
+    return "; ".join(change.text for change in changes if change.is_weaker)
 
 
 class CopyKeys(PairAction):

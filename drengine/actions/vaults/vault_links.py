@@ -24,7 +24,11 @@ from drengine.actions.key_use.instances import instance_of, short_name
 from drengine.actions.lookup.step_instance import az_instance, member_of
 from drengine.actions.lookup.target import host_of, instance_key_name, key_parts, kid_on
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec, protector_spec
-from drengine.actions.vaults.vault_keys import PairAction
+from drengine.actions.vaults.vault_keys import (
+    WEAKER_KEY_ADVICE,
+    PairAction,
+    why_weaker_than_approved,
+)
 from drengine.actions.vaults.vault_pair import (
     FIRST,
     SECOND,
@@ -268,7 +272,8 @@ async def _regional_key_id(ctx: StepContext, instance: str) -> str:
     """Return the id of the protector key's newest version in the vault of an instance's region.
 
     Raises:
-        GuardError: a vault of the pair is gone, none is in that region, or it lacks the key.
+        GuardError: a vault of the pair is gone, none is in that region, or it lacks the key. Or the
+            key is weaker than approved.
     """
     pair = await read_vault_pair(ctx)
     members = {str(member["id"]).lower(): member for member in ctx.values["group"]["members"]}
@@ -280,6 +285,8 @@ async def _regional_key_id(ctx: StepContext, instance: str) -> str:
             " nothing was sent",
             hint="Plan again with a vault in each instance's region.",
         )
+    if why := why_weaker_than_approved(ctx, versions[-1]):
+        raise GuardError(f"{why}; nothing was sent", hint=WEAKER_KEY_ADVICE)
     return kid_on(versions[-1].kid, host_of(vault.uri))
 
 

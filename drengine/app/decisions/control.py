@@ -19,7 +19,7 @@ from drengine.engine.cancel import cancel
 from drengine.engine.chain import take_back
 from drengine.errors import InputError
 from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId, root_of
+from drengine.model.ids import RunId, command_name, root_of
 from drengine.model.records import Signal
 from drengine.shell import command
 
@@ -100,6 +100,7 @@ def cancel_run(
     """
     view = read_run(store, run, home.clock())
     changes = remaining_changes(view, run)
+    _report_running_commands(home, changes, reporter)
     is_driven = view.owner is not None
     is_child = "/" in run
     if is_driven or is_child or view.root.must_clean_up:
@@ -121,6 +122,19 @@ def cancel_run(
             export()
     notify_of_end(home, store, run, None, reporter)
     return Cancellation(view, changes, unread=unread_signals)
+
+
+def _report_running_commands(
+    home: Home, changes: Sequence[RemainingChange], reporter: Reporter
+) -> None:
+    """Report each command that a cancel doesn't end. A new run wouldn't wait for it."""
+    if not home.commands_folder.is_dir():
+        return
+    from drengine.app.local_commands import LocalCommands  # noqa: PLC0415 - loads the actions' types
+
+    commands = LocalCommands(home.commands_folder, home.lab, reporter=reporter)
+    for change in changes:
+        commands.report_if_running(command_name(change.run, change.step))
 
 
 @dataclass(frozen=True, slots=True)

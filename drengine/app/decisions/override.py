@@ -319,11 +319,14 @@ def _lineage(view: RunView, run: RunId, step_id: str) -> list[RunStep]:
 def _describe_gate(view: RunView, gate: GuardingGate) -> HoldingGate:
     """Return a gate with its state, and the command that leads to its approval."""
     step_state = gate.step_state
+    is_rejected = step_state.is_rejected or view.unread_signals_for(
+        gate.state.run, gate.step.id, "reject"
+    )
     answer = next(answer_commands(view, gate.state.run, step_state), None)
     return HoldingGate(
         run=gate.state.run,
         step=gate.step.id,
         title=gate.step.title,
-        state="rejected" if step_state.is_rejected else "waiting",
+        state="rejected" if is_rejected else "waiting",
         next_command=str(answer) if answer else after_signal(view),
     )

@@ -281,6 +281,12 @@ def _is_company_step(view: RunView, state: RunState, step: str) -> bool:
     )
 
 
+def _outputs_for_later_steps(view: RunView, state: RunState, step_id: str) -> dict[str, type]:
+    """Return the outputs that later steps would miss if a step were skipped."""
+    runbook = view.runbook(state)
+    return {} if runbook is None else unread_outputs(runbook, state, runbook.step(step_id))
+
+
 def _skip_commands(view: RunView) -> Iterator[NextCommand]:
     """Yield a command to skip each failed step that a resume may not get past.
 
@@ -297,6 +303,8 @@ def _skip_commands(view: RunView) -> Iterator[NextCommand]:
             continue
         if _is_company_step(view, state, step.id):
             why = "or leave it as a manual task"
+            if needed := _outputs_for_later_steps(view, state, step.id):
+                why += f"; later steps will need its outputs: {', '.join(needed)}"
         elif (step.error or {}).get("code") == NO_CHILD_FINISHED:
             why = "after you have done its work manually"
         else:
@@ -461,8 +469,8 @@ def _override_commands(view: RunView) -> Iterator[NextCommand]:
         if runbook is None:
             continue
         for step in runbook.steps:
-            is_answered = view.unread_signals_for(state.run, step.id, "resolve", "mark", "skip")
-            if step.id in state.steps and not is_answered:
+            submitted = view.unread_signals_for(state.run, step.id, "resolve", "mark", "skip")
+            if step.id in state.steps and not submitted:
                 yield from _override_commands_for(view, runbook, state, step)
 
 

@@ -211,11 +211,11 @@ def resolve_command(
 ) -> int:
     """Report whether the last request of STEP took effect, after you have checked that.
 
-    --found: it took effect. drengine verifies that, and the run continues. --absent: it had no
-    effect. The step starts again.
+    --found: it took effect. drengine verifies that where it can, and the run continues. --absent:
+    it had no effect. The step starts again.
 
-    It also takes a command that ran before its step failed, and the outputs that a step lacks
-    although it was resolved or marked as done.
+    You can also resolve a command of your own after its step has failed. With --found and --set,
+    you can add missing outputs to a step that was resolved, skipped or marked as done.
     """
     if found == absent:
         message = "not both; nothing was sent" if found else "or the other"

@@ -44,9 +44,9 @@ def settable_outputs(runbook: Runbook, step: Step) -> dict[str, type]:
 
 
 def outputs_to_add(runbook: Runbook, state: RunState, step: Step) -> dict[str, type]:
-    """Return the outputs that later steps miss of a step that succeeded on a person's report."""
+    """Return the outputs that later steps miss of a step that a person has overridden."""
     step_state = state.steps[step.id]
-    if step_state.status is not StepStatus.SUCCEEDED or not step_state.is_overridden:
+    if not step_state.status.is_done or not step_state.is_overridden:
         return {}
     return _settable_only(unread_outputs(runbook, state, step), runbook, step)
 

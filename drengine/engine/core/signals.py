@@ -574,7 +574,7 @@ def _judge_resolution(incoming: _StepSignal) -> Judgement:
     """Accept a person's report of whether a request with an unknown outcome took effect.
 
     A command that may have run can also be resolved after its step has failed or was refused. A
-    step that succeeded on a person's report can still get the outputs that later steps miss.
+    step that a person has overridden can still get the outputs that later steps miss.
 
     It is ignored for any other step, if it is about an earlier request, or if it lacks an output.
     """
@@ -622,7 +622,7 @@ def _judge_added_outputs(incoming: _StepSignal, lacking: OutputTypes) -> Judgeme
     outputs = _given_outputs(incoming)
     for name, value in outputs.items():
         if name not in lacking and incoming.step_state.outputs.get(name) != value:
-            why = f"{incoming.step_state.id} has succeeded, and takes only {', '.join(lacking)}"
+            why = f"{incoming.step_state.id} is over, and takes only {', '.join(lacking)}"
             return IgnoredSignal(why, hint=_command_with_outputs(incoming, lacking))
     reason = incoming.signal.body.get("reason", "")
     why = f"{incoming.signal.actor} gave the missing outputs {', '.join(lacking)}"
@@ -661,6 +661,8 @@ def _why_outputs_refused(incoming: _StepSignal, required: OutputTypes) -> str:
             if is_strict or missing or incoming.is_reserved(name):
                 suggestion = did_you_mean(name, settable)
                 return f"{quote_text(name)} is not an output of {step_id} to set{suggestion}"
+        elif name in required and not text.strip():
+            return f"the output {name} is empty. If that is intended, give --set '{name}=\"\"'"
         elif (is_strict or name in required) and read_output(text, settable[name]) is None:
             return f"the output {name} must be {TYPE_NAMES[settable[name]]}"
     if missing:

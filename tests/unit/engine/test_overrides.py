@@ -23,7 +23,7 @@ from drengine.runbook.loader import load_runbook
 RUN = RunId("r-0123456789ab")
 FAILURE = (R.STEP_FAILED, {"error": {"message": "the keys differ"}})
 MARKED = (R.STEP_MARKED, {"evidence": "e"})
-RESTORED = {"uri": "https://x/", "storage": "", "lost_keys": '["a"]', "partly_lost_keys": "[]"}
+RESTORED = {"uri": "https://x/", "storage": '""', "lost_keys": '["a"]', "partly_lost_keys": "[]"}
 
 
 class Run:

@@ -197,7 +197,9 @@ def test_hostile_text_makes_no_markdown(tales):
     assert "\n# INCIDENT" not in text
     for sign in ("](", "<", "`"):
         assert all(text[at - 1] == "\\" for at in range(len(text)) if text.startswith(sign, at))
-    heads = [line.split(" ")[0] for line in text.splitlines() if line.startswith("#")]
+    lines = text.splitlines()
+    lines.remove("## Overrides")  # the honest run has none
+    heads = [line.split(" ")[0] for line in lines if line.startswith("#")]
     assert heads == [line.split(" ")[0] for line in honest.splitlines() if line.startswith("#")]
 
 
