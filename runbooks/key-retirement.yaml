@@ -111,6 +111,7 @@ steps:
         whole: "${plan.retiring.whole}"
         newest: "${plan.retiring.newest}"
         versions: "${plan.retiring.versions}"
+        new_version: "${coalesce(steps.new-version.outputs.version, '')}"
       target_hsm: "${inputs.hsm}"
 
   - id: back-up-now

@@ -218,7 +218,7 @@ class AzureHsmData:
 
     async def add_version(
         self, newest: KeyVersion, expires: int | None, *, min_bits: int = 0
-    ) -> None:
+    ) -> str:
         """Create a version of a key with the type, size or curve, operations and tags of `newest`.
 
         POST rotate is not used, because it needs a rotation policy. Source: "Configure key
@@ -234,7 +234,12 @@ class AzureHsmData:
         body = {**parameters, "tags": newest.tags, **hsm_client.expiry_body(expires)}
         request = HttpRequest("POST", f"/keys/{newest.name}/create", json=body)
         what = f"making a new version of the key {newest.name} of {self._uri}"
-        await self._pipeline.send(what, lambda: self.client.send_request(request))
+        response = await self._pipeline.send(what, lambda: self.client.send_request(request))
+        kid = (response.json().get("key") or {}).get("kid")
+        if not kid:
+            hint = "Resume the run: it then creates another version."
+            raise UnknownOutcome(f"{what}: the response names no version", hint=hint)
+        return str(kid).rstrip("/").rpartition("/")[2]
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:
         await self.change_key(f"{self._uri}/keys/{key}/{version}", {"enabled": enabled})

@@ -445,13 +445,16 @@ class HsmData(Protocol):
 
     async def add_version(
         self, newest: KeyVersion, expires: int | None, *, min_bits: int = 0
-    ) -> None:
+    ) -> str:
         """Create a version of a key with the type, size or curve, operations and tags of `newest`.
 
         Parameters:
             newest: the key's newest version, with its public part.
             expires: epoch seconds; None for never.
             min_bits: the size of an RSA key, if `newest` is smaller.
+
+        Returns:
+            The id of the new version.
         """
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from drengine.model.cloud import KeyVersion
+
+WRAP_OPERATIONS: Final = frozenset({"unwrapKey", "wrapKey"})
+"""What SQL and every other service that encrypts with a customer's key needs of it."""
+
+_TRANSFER_OPERATIONS: Final = frozenset({"export", "import"})
 
 
 class KeyProperties(TypedDict):
@@ -29,10 +34,15 @@ class KeyProperties(TypedDict):
 
 
 class KeyReplacement(TypedDict):
-    """The key that a rotation switches to, and the protectors that it replaces."""
+    """The key that a rotation switches to, and the keys in use that it replaces.
+
+    Attributes:
+        existing_version: the id of the new version, if it was there before the run.
+    """
 
     new: KeyProperties
     old: Sequence[KeyProperties]
+    existing_version: NotRequired[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +75,19 @@ def is_hsm_protected(kind: str) -> bool:
     return kind.endswith("-HSM")
 
 
+def _algorithm(key: KeyProperties) -> str:
+    return key["kind"].removesuffix("-HSM")
+
+
+def is_unfit_for(new: KeyProperties, old: KeyProperties) -> bool:
+    """Whether the consumers of `old` are known to be unable to use `new`."""
+    if not old["kind"] or not new["kind"]:
+        return False
+    if _algorithm(old) != _algorithm(new):
+        return True
+    return not WRAP_OPERATIONS.intersection(old["operations"]).issubset(new["operations"])
+
+
 def find_changes(replacement: KeyReplacement) -> list[KeyChange]:
     """Return how the new key differs from each key that it replaces."""
     return [change for old in replacement["old"] for change in _compare(old, replacement["new"])]
@@ -80,8 +103,9 @@ def _compare(old: KeyProperties, new: KeyProperties) -> Iterator[KeyChange]:
         text = f"the new key is a software key ({new['kind']}), and {name} is {old['kind']}"
         yield KeyChange(text, is_weaker=True)
     elif old["kind"] != new["kind"]:
-        yield KeyChange(f"the new key is {new['kind']}, and {name} is {old['kind']}", False)
-    if old["bits"] != new["bits"]:
+        text = f"the new key is {new['kind']}, and {name} is {old['kind']}"
+        yield KeyChange(text, is_weaker=_algorithm(old) != _algorithm(new))
+    if _algorithm(old) == _algorithm(new) and old["bits"] != new["bits"]:
         text = f"the new key has {new['bits']} bits, and {name} has {old['bits']}"
         yield KeyChange(text, is_weaker=new["bits"] < old["bits"])
     if added := sorted({*new["operations"]} - {*old["operations"]}):
@@ -89,7 +113,7 @@ def _compare(old: KeyProperties, new: KeyProperties) -> Iterator[KeyChange]:
         yield KeyChange(text, is_weaker=True)
     if removed := sorted({*old["operations"]} - {*new["operations"]}):
         text = f"the new key does not permit {', '.join(removed)}, and {name} does"
-        yield KeyChange(text, is_weaker=False)
+        yield KeyChange(text, is_weaker=not _TRANSFER_OPERATIONS.issuperset(removed))
     if new["exportable"] and not old["exportable"]:
         yield KeyChange(f"the new key may be exportable, and {name} is not", is_weaker=True)
     if old["exportable"] and not new["exportable"]:

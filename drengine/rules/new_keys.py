@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Findings, ok, warn
-from drengine.model.key_properties import KeyReplacement, find_changes
+from drengine.model.findings import Findings, block, ok, warn
+from drengine.model.key_properties import KeyReplacement, find_changes, is_unfit_for
 from drengine.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 
 
@@ -25,11 +25,30 @@ def new_key_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def new_version_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
-    """The new version is no weaker than the protectors, in size, operations and exportability."""
-    # Only warns, so that a compromised key can always be replaced.
+    """The new version is no weaker than those in use, and is named if the run didn't create it."""
+    # Blocks only an existing version that can't work. A plan that retires that one, too, always
+    # passes, so that a compromised key can be replaced.
     del ctx
-    warnings = warn_if_weaker("new-version", facts["new-version"])
-    return warnings or (ok("new-version", "no protector is replaced with a weaker version"),)
+    rule, replacement = "new-version", facts["new-version"]
+    if replacement is None:
+        return (ok(rule, "the plan has no new version to compare"),)
+    findings = list(warn_if_weaker(rule, replacement))
+    if "existing_version" in replacement:
+        new = replacement["new"]
+        advice = "Plan again with --input versions=all, so that the run creates its own."
+        if any(is_unfit_for(new, old) for old in replacement["old"]):
+            text = f"{new['name']} lacks the type or the operations that its consumers need"
+            findings.append(block(rule, text, advice))
+        else:
+            text = (
+                f"the run uses the version {new['name']}, which it did not create: whoever"
+                " imported a version may know its private key"
+            )
+            findings.append(warn(rule, text, f"Don't approve unless you know its origin. {advice}"))
+    if not replacement["old"]:
+        text = "no version is known to be in use, so the new one was compared with nothing"
+        findings.append(ok(rule, text))
+    return tuple(findings) or (ok(rule, "no version in use is replaced with a weaker one"),)
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -157,7 +157,7 @@ def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def old_keys_are_copied(facts: JsonObject, ctx: RuleContext) -> Findings:
-    """The second vault has the keys that the group has linked: logs and backups need them."""
+    """The second vault has the keys that are linked from the first: logs and backups need them."""
     # Only warns, because a rotation is the remedy for a key that can't be copied.
     del ctx
     rule = "vault-old-keys"
@@ -181,7 +181,8 @@ def old_keys_are_copied(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = f"No backup can be restored over it: keep the key in {first}."
         text += ", so logs and backups that need it depend on one vault"
         findings.append(warn(rule, text, advice))
-    return tuple(findings) or (ok(rule, f"{second} lacks no older key that the group has linked"),)
+    text = f"{second} has the protector's key, and each key that the group has linked from {first}"
+    return tuple(findings) or (ok(rule, text),)
 
 
 RULES: Final[tuple[Rule, ...]] = (
@@ -202,7 +203,5 @@ RULES: Final[tuple[Rule, ...]] = (
     ),
     rule_of("vault-keys", "SQL can use the keys", (_FACT,), SQL_KEYS, keys_are_usable),
     rule_of("vault-names", "No other key has the name", (_FACT,), _BACKUPS, names_are_free),
-    rule_of(
-        "vault-old-keys", "Both vaults have the older keys", (_FACT,), SQL_KEYS, old_keys_are_copied
-    ),
+    rule_of("vault-old-keys", "The older keys are copied", (_FACT,), SQL_KEYS, old_keys_are_copied),
 )

@@ -82,9 +82,10 @@ class Keys:
     async def enable_key(self, key: str, number: str, *, enabled: bool) -> None:
         self._change(key, number, enabled=enabled)
 
-    async def add_version(self, newest: KeyVersion, expires: int | None, *, min_bits: int) -> None:
+    async def add_version(self, newest: KeyVersion, expires: int | None, *, min_bits: int) -> str:
         self.min_bits = min_bits
         self.there.append(replace(newest, version="new", exp=expires))
+        return "new"
 
     async def put_key_tags(self, key: str, number: str, tags: Any) -> None:
         self._change(key, number, tags=dict(tags))

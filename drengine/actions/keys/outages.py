@@ -1,6 +1,6 @@
 """Tell which inaccessible databases have nothing to do with a compromised key.
 
-An outage is unrelated only if Azure names another key as its cause, and it began before the run
+An outage is unrelated only if Azure names another key as its cause, and it began before anyone
 disabled a version. An instance's protector proves nothing: a database's log can need an older key.
 A SQL Database server names no cause, so its outages are never unrelated.
 """
@@ -102,6 +102,11 @@ async def find_outages_of_other_keys(
     return [outage for outages in await each(of_instance, instances) for outage in outages]
 
 
+def were_all_enabled(plan: Mapping[str, Any]) -> bool:
+    """Whether the plan precedes every disabling. Otherwise no outage is known to be older."""
+    return all(version["enabled"] for version in plan["versions"])
+
+
 async def find_unrelated_outages(ctx: StepContext, instances: Iterable[str]) -> list[Outage]:
     """Return the outages that don't keep a compromised key enabled; none for any other key.
 
@@ -110,13 +115,14 @@ async def find_unrelated_outages(ctx: StepContext, instances: Iterable[str]) -> 
     if not ctx.inputs.get("compromised"):
         return []
     plan = ctx.plan["retiring"]
+    if not were_all_enabled(plan):
+        return []
     retiring = RetiringVersions.of(ctx, plan)
     outages = await find_outages_of_other_keys(ctx, retiring, plan["rows"], instances)
     # Read after the outages: if the versions are still enabled now, those began before.
     versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
     enabled = {key.version for key in versions if key.enabled}
-    to_disable = {version["version"] for version in plan["versions"] if version["enabled"]}
-    if to_disable <= enabled:
+    if retiring.versions <= enabled:
         return outages
     return recorded_outages(ctx)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+from dataclasses import replace
 from typing import Final
 
 from drengine.actions.action import (
@@ -47,16 +49,49 @@ from drengine.rules.new_keys import warn_if_weaker
 from drengine.shell import command, new_version_command
 
 _STAYS: Final = "databases may be encrypted with the new version already"
+_VERSION: Final = "version"
+_PLAN_AGAIN: Final = (
+    "To use a version that someone else has created, cancel this run and plan again with only the"
+    " compromised versions, so that the gate names it."
+)
 
 
-async def _find_new_version(ctx: StepContext, retiring: RetiringVersions) -> KeyVersion | None:
-    """Return the version that replaces the retiring ones; None if there is none yet."""
+async def _find_usable(
+    ctx: StepContext, retiring: RetiringVersions, allowed: Container[object] | None
+) -> KeyVersion | None:
+    """Return the version that replaces the retiring ones; None if there is none yet.
+
+    Parameters:
+        allowed: the ids to choose from. None, for any, only in a plan of an earlier release.
+    """
     versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
+    if allowed is not None:
+        versions = [key for key in versions if key.version in allowed]
     return choose_new_version(versions, retiring, ctx.now_ms)
 
 
+async def _find_new_version(ctx: StepContext) -> KeyVersion | None:
+    """Return the version that this step has created, or the existing one that the gate named.
+
+    Only the response to its request shows which version is the run's own: an intruder who imports
+    one can copy any tag.
+    """
+    plan = ctx.plan["retiring"]
+    allowed = None
+    if "replacement" in plan:
+        created = ctx.outputs.get(ctx.step, {}).get(_VERSION)
+        allowed = (created, plan["replacement"].get("existing_version"))
+    return await _find_usable(ctx, RetiringVersions.of(ctx, plan), allowed)
+
+
+async def _is_needed(ctx: StepContext) -> bool:
+    """Whether an instance or another consumer needs a retiring version."""
+    use = await observe_use(ctx)
+    return bool(use["protects"] or use["consumers"])
+
+
 async def _warn_if_weaker(ctx: StepContext, new: KeyVersion) -> Findings:
-    """Compare the new version with the planned protectors: someone else may have created it."""
+    """Compare the new version, as the HSM has it, with the versions that the plan found in use."""
     plan = ctx.plan["retiring"]
     if "replacement" not in plan:
         return ()
@@ -85,17 +120,15 @@ class NewVersion(Action):
     stays = _STAYS
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
-        """Check whether a new version exists, whoever created it, or whether none is needed."""
-        if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
+        """Check whether the run has its new version, or whether none is needed."""
+        if new := await _find_new_version(ctx):
             return Present({}, f"there is the version {new.version}")
-        use = await observe_use(ctx)
-        # No instance and no other consumer needs a retiring version.
-        if not (use["protects"] or use["consumers"]):
+        if not await _is_needed(ctx):
             return Present({}, "nothing needs one")
-        return Absent("no version stays")
+        return Absent("the run has no new version")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """POST the new version, like the newest one but no smaller than the plan says.
+        """POST the new version, as the plan describes it or else like the newest one.
 
         Raises:
             GuardError: the key is gone.
@@ -114,19 +147,25 @@ class NewVersion(Action):
                     ctx.root,
                 ),
             )
-        replacement = ctx.plan["retiring"].get("replacement")
-        min_bits = replacement["new"]["bits"] if replacement else 0
-        expires = expiry_after(newest.validity_seconds, ctx.now_ms)
-        await data.add_version(newest, expires, min_bits=min_bits)
-        return {}
+        plan = ctx.plan["retiring"]
+        model, validity_seconds, min_bits = newest, newest.validity_seconds, 0
+        if "replacement" in plan:
+            new = plan["replacement"]["new"]
+            min_bits = new["bits"]
+            if new["kind"]:  # someone else may have created the newest version since the plan
+                operations = tuple(new["operations"])
+                model = replace(newest, kty=new["kind"], crv=new["curve"], key_ops=operations, n="")
+                validity_seconds = plan["validity_seconds"]
+        expires = expiry_after(validity_seconds, ctx.now_ms)
+        return {_VERSION: await data.add_version(model, expires, min_bits=min_bits)}
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read the new version, and wait until each region of the HSM has it.
 
-        If there is no new version, the step blocks after a request. It passes if no request was
-        sent, because `probe` then found that nothing needs one.
+        If there is no new version, the step blocks after a request. Without a request, it passes
+        if nothing needs one. The output `version` is the one that consumers are switched to.
         """
-        if new := await _find_new_version(ctx, RetiringVersions.of(ctx, ctx.plan["retiring"])):
+        if new := await _find_new_version(ctx):
             text = f"the new version is {new.version}"
             if new.exp is not None:
                 text += f", which expires at {utc_seconds(1000 * new.exp)}"
@@ -135,9 +174,11 @@ class NewVersion(Action):
                     "new-version", f"{text}; the second region has it within six minutes"
                 )
                 return Verified((waiting,), again_ms=left_ms, watches=True)
-            return Verified((ok("new-version", text), *await _warn_if_weaker(ctx, new)))
-        if ctx.sends:
-            return Verified((block("new-version", "the new version is not listed yet"),))
+            findings = (ok("new-version", text), *await _warn_if_weaker(ctx, new))
+            return Verified(findings, {_VERSION: new.version})
+        if ctx.sends or await _is_needed(ctx):
+            text = "no new version that the run may use is listed yet"
+            return Verified((block("new-version", text, _PLAN_AGAIN),))
         return Verified((ok("new-version", "nothing needs one"),))
 
     def manual(self, ctx: StepContext) -> str:
@@ -186,11 +227,14 @@ class ReplaceProtector(Action):
         if not to_switch:
             return {}
         first, protector = next(iter(to_switch.items()))
-        new = await _find_new_version(ctx, retiring)
+        chosen = ctx.values["retiring"].get("new_version")
+        new = await _find_usable(ctx, retiring, None if chosen is None else (chosen,))
         if new is None:
+            resume = command("drengine resume {}", ctx.root)
             raise GuardError(
-                f"{short_name(first)}: the key {retiring.key} has no new version; nothing was sent",
-                hint=command("drengine resume {}   # once there is one", ctx.root),
+                f"{short_name(first)}: the key {retiring.key} has no new version that the run may"
+                " use; nothing was sent",
+                hint=f"{_PLAN_AGAIN} If the run's version is disabled, enable it, then: {resume}",
             )
         kid = f"{retiring.hsm.uri}keys/{retiring.key}/{new.version}"
         name = instance_key_name(kid)
@@ -262,6 +306,7 @@ NEW_VERSION: Final = NewVersion(
         name=NEW_KEY_VERSION,
         title="Make a new version of the key",
         in_production="creates a key version",
+        outputs=(_VERSION,),
         repeat=Repeat.HARMLESS,
         rest="POST /keys/{name}/create",
         quiet_ms=30_000,

@@ -29,7 +29,12 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users, gap_task
 from drengine.actions.key_use.losing import RetiringVersions, consumers_of, instances_needing
-from drengine.actions.keys.outages import DISABLE_ACTION, UNRELATED, find_unrelated_outages
+from drengine.actions.keys.outages import (
+    DISABLE_ACTION,
+    UNRELATED,
+    find_unrelated_outages,
+    recorded_outages,
+)
 from drengine.actions.keys.retiring import (
     find_consumers_without_key,
     find_current_users,
@@ -49,7 +54,7 @@ from drengine.model.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.model.cloud import Operation
+from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
 from drengine.model.run import WORK_LEFT
@@ -67,6 +72,14 @@ _MAX_COMMANDS: Final = 100
 _COMPROMISED: Final = "the key is compromised, and stays disabled and unlinked"
 
 _LONGEST_MS: Final = 366 * 86_400_000
+
+_UNLINK_ACTION: Final = "key.unlink"
+
+_MAY_REFUSE: Final = "may_refuse"
+"""Marks a round of requests to instances whose outage is ignored."""
+
+_REFUSED: Final = "refused_by"
+"""The output with the ids of those instances that didn't change a link."""
 
 
 async def _find_rows(
@@ -98,13 +111,19 @@ def _standby_rows(ctx: StepContext) -> list[JsonObject]:
     return [row for standby in _planned_standbys(ctx) for row in standby["rows"]]
 
 
+def _refused_by(ctx: StepContext) -> Sequence[str]:
+    """Return the ids of the instances that have refused this step's requests."""
+    return list(ctx.outputs.get(ctx.step, {}).get(_REFUSED, ()))
+
+
 async def _change_rows(
-    ctx: StepContext, rows: Iterable[JsonObject], *, links: bool
+    ctx: StepContext, rows: Iterable[JsonObject], *, links: bool, may_refuse: bool = False
 ) -> Operation | JsonObject:
     """Link the keys in `rows` to their instances if `links` is true, or else unlink them.
 
     The instances are changed concurrently, and each gets one request at a time. The result is the
-    last instance's last operation; empty if there are no rows.
+    last operation that was started; empty if there is none. With `may_refuse`, a final refusal
+    is not an error.
 
     Raises:
         DrError: an instance refused, or did not respond. The others have had their requests.
@@ -115,14 +134,18 @@ async def _change_rows(
 
     async def change(instance: str) -> Operation | JsonObject:
         operation = None
-        for row in by_instance[instance]:
-            if links:
-                operation = await ctx.cloud.sql.put_key(instance, row["name"], row["uri"])
-            else:
-                operation = await ctx.cloud.sql.delete_key(instance, row["name"])
+        try:
+            for row in by_instance[instance]:
+                if links:
+                    operation = await ctx.cloud.sql.put_key(instance, row["name"], row["uri"])
+                else:
+                    operation = await ctx.cloud.sql.delete_key(instance, row["name"])
+        except AzureError as error:
+            if error.transient or not may_refuse:
+                raise
         return operation or {}
 
-    operations = await send_each(change, by_instance)
+    operations = [operation for operation in await send_each(change, by_instance) if operation]
     return operations[-1] if operations else {}
 
 
@@ -132,6 +155,9 @@ class ChangeLinks(Action):
 
     An instance changes one key row at a time. So each round sends one request to each of many
     instances, after all instances were read. Source: DELETE and PUT {mi}/keys/{name}.
+
+    An instance that lacks another key can refuse both (`CMKOperationNotAllowed`). If its outage is
+    ignored, it comes last, and what it doesn't change becomes a manual task.
 
     Attributes:
         links: true to link, false to unlink.
@@ -146,7 +172,9 @@ class ChangeLinks(Action):
 
     async def _pending_rows(self, ctx: StepContext) -> dict[int, JsonObject]:
         """Return the planned key links that this action has yet to create or remove, by index."""
-        return await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
+        rows = await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
+        refused_by = _refused_by(ctx)
+        return {index: row for index, row in rows.items() if row["instance"] not in refused_by}
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         if probed := await probe_recorded_operation(ctx, self):
@@ -158,13 +186,47 @@ class ChangeLinks(Action):
         """Record the rows to change next, one for each instance, by their indexes in the plan."""
         pending = await self._pending_rows(ctx)
         last_of_instance = {row["instance"]: index for index, row in pending.items()}
-        return {"rows": sorted(last_of_instance.values())[:AT_ONCE]}
+        outages = [] if self.of_standbys else await find_unrelated_outages(ctx, last_of_instance)
+        with_outage = {outage["instance"] for outage in outages}
+        others = [
+            index for instance, index in last_of_instance.items() if instance not in with_outage
+        ]
+        if others or not with_outage:
+            return {"rows": sorted(others)[:AT_ONCE]}
+        return {"rows": sorted(last_of_instance.values())[:AT_ONCE], _MAY_REFUSE: True}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Link or unlink the keys that `before` chose, at most one on each instance."""
         planned = self._planned_rows(ctx)
         rows = [planned[index] for index in ctx.before["rows"]]
-        return await _change_rows(ctx, rows, links=self.links)
+        may_refuse = _MAY_REFUSE in ctx.before
+        return await _change_rows(ctx, rows, links=self.links, may_refuse=may_refuse)
+
+    async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
+        """Poll the operation. If the instance may refuse, a failure is left to `verify`."""
+        status = await ctx.cloud.operations.poll(operation)
+        if status.state is OperationState.FAILED and _MAY_REFUSE in ctx.before:
+            return replace(status, state=OperationState.SUCCEEDED)
+        return status
+
+    def _leave_to_people(
+        self, ctx: StepContext, pending: Mapping[int, JsonObject], refused_by: set[str]
+    ) -> Verified:
+        """Warn of the links that these instances didn't change, and go on with the others."""
+        left = [index for index, row in pending.items() if row["instance"] in refused_by]
+        names = format_names(sorted(map(short_name, refused_by)))
+        text = f"not {'linked' if self.links else 'unlinked'} at {names}, for lack of another key"
+        outputs = {_REFUSED: sorted({*_refused_by(ctx), *refused_by})}
+        if self.links:  # `CheckRetired` lists the links that remain, but not the missing ones
+            earlier_tasks = ctx.outputs.get(ctx.step, {}).get(WORK_LEFT, ())
+            outputs[WORK_LEFT] = [*earlier_tasks, self.manual_task(ctx, left)]
+        return Verified((warn("key-links", text),), outputs, more=len(left) < len(pending))
+
+    def manual_task(self, ctx: StepContext, indexes: Iterable[int]) -> str:
+        """Return the task for the planned rows whose change an instance refused."""
+        verb = "link" if self.links else "unlink"
+        commands = self.manual(replace(ctx, before={"rows": sorted(indexes)}))
+        return f"database owner: once the instance has its other key, {verb} this one: {commands}"
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Block until the last round's changes are listed; ask for another round if any remain."""
@@ -173,16 +235,21 @@ class ChangeLinks(Action):
         if unchanged := [
             pending[index] for index in ctx.before.get("rows") or () if index in pending
         ]:
+            if _MAY_REFUSE in ctx.before:
+                return self._leave_to_people(ctx, pending, {row["instance"] for row in unchanged})
             where = format_names(
                 [f"{row['name']} at {short_name(row['instance'])}" for row in unchanged]
             )
             return Verified((block("key-links", f"not {state} yet: {where}"),))
         rows = self._planned_rows(ctx)
+        rows = [row for row in rows if row["instance"] not in _refused_by(ctx)]
         instances = format_names(sorted({short_name(row["instance"]) for row in rows}))
         if pending:
             text = f"{len(rows) - len(pending)} of {len(rows)} rows are {state}"
         elif rows:
             text = f"{state} at {instances}"
+        elif _refused_by(ctx):
+            text = "the links are left as a manual task"
         else:
             text = "it was linked nowhere"
         return Verified((ok("key-links", text),), more=bool(pending))
@@ -380,8 +447,8 @@ class CheckRetired(ReadAction):
     async def verify(self, ctx: StepContext) -> Verified:
         """Block if a consumer lost its key, or if a version is still enabled or linked.
 
-        Otherwise pass, with manual tasks for the standby HSMs and for each scope that couldn't be
-        searched for consumers.
+        Otherwise pass, with manual tasks for the standby HSMs, refused unlinkings, ignored
+        databases, and each scope that couldn't be searched for consumers.
         """
         retiring = RetiringVersions.of(ctx, ctx.plan["retiring"])
         key_versions = await ctx.cloud.hsm(retiring.hsm.uri).versions(retiring.key)
@@ -402,7 +469,10 @@ class CheckRetired(ReadAction):
             )
             advice += command("drengine cancel {} --reason TEXT", ctx.root)
             return Verified((block("retired", text, advice),))
-        if enabled or linked:
+        unlinking = ctx.by_action.get(_UNLINK_ACTION)
+        refused_by = unlinking.outputs.get(_REFUSED, ()) if unlinking else ()
+        refused = [index for index, row in linked.items() if row["instance"] in refused_by]
+        if enabled or len(linked) > len(refused):
             text = f"{format_count(len(enabled), 'version is', 'versions are')} enabled,"
             text += f" {format_count(len(linked), 'row is', 'rows are')} linked"
             advice = "Someone changed that meanwhile: find out who needs the key."
@@ -410,6 +480,10 @@ class CheckRetired(ReadAction):
         versions = format_names(sorted(retiring.versions))
         text = f"these versions of {retiring.key} are disabled on {retiring.hsm.name}, and unlinked"
         tasks = await _find_standby_tasks(ctx)
+        if refused:
+            text += f" except for {format_count(len(refused), 'row')}"
+            tasks.append(UNLINK.manual_task(ctx, refused))
+        tasks += _ignored_database_tasks(ctx)
         if standby_rows := await _find_rows(ctx, _standby_rows(ctx), linked=True):
             unlink = UNLINK_STANDBYS.manual(replace(ctx, before={"rows": sorted(standby_rows)}))
             tasks.insert(0, f"database owner: unlink the standby's copy of the key: {unlink}")
@@ -423,6 +497,18 @@ class CheckRetired(ReadAction):
     def manual(self, ctx: StepContext) -> str:
         name = ctx.plan["retiring"]["key"]
         return command("az keyvault key list-versions --hsm-name {} -n {}", ctx.target.name, name)
+
+
+def _ignored_database_tasks(ctx: StepContext) -> Iterator[str]:
+    """Yield a manual task for each ignored outage: the databases' logs were never checked."""
+    for outage in recorded_outages(ctx):
+        instance = short_name(outage["instance"])
+        names = format_names([f"{instance}/{name}" for name in outage["databases"]])
+        yield (
+            f"database owner: once {outage['key']} is available again, check {names}. A database"
+            f" that stays inaccessible may need a retired version of {ctx.plan['retiring']['key']}:"
+            " have that enabled and linked again"
+        )
 
 
 class DeleteKey(Action):
@@ -646,7 +732,7 @@ _enable_spec: Final = partial(
 
 UNLINK: Final = ChangeLinks(
     link_spec(
-        "key.unlink",
+        _UNLINK_ACTION,
         "Unlink the key from the instances",
         rest="DELETE {mi}/keys/{name}",
         in_production="unlinks keys from SQL instances",

@@ -26,6 +26,7 @@ from drengine.actions.keys.outages import (
     find_outages_of_other_keys,
     find_unrelated_outages,
     recorded_outages,
+    were_all_enabled,
 )
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, public_digest
@@ -43,7 +44,7 @@ from drengine.model.cloud import (
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.gather import each, gather
 from drengine.model.ids import part_of_id
-from drengine.model.key_properties import KeyProperties, KeyReplacement, properties_of
+from drengine.model.key_properties import KeyProperties, KeyReplacement, is_unfit_for, properties_of
 from drengine.model.key_users import KeyUsers, gap_text, key_and_version
 from drengine.model.lineage import LINEAGE, Lineage, lineage_of
 from drengine.model.standby import StandbyState, recorded_standbys, standby_of, standbys_for
@@ -67,7 +68,7 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
     In the result, `whole` says whether the key itself is retired, and not only versions of it.
     `rows` are the links to those versions, `linked` the names of their instances, and `instances`
     the ids of all running instances that use the HSM. `standbys` describes the HSM's standbys.
-    For a compromised key, `replacement` compares its new version with the present protectors.
+    For a compromised key, `replacement` compares its new version with the versions in use.
 
     Raises:
         InputError: the HSM has no such key, the key has no such version, or the plan would delete a
@@ -136,10 +137,11 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
         plan["replacement"] = await _plan_replacement(
             ctx, retiring, existing, users, newest_properties
         )
-        with suppress(AzureError):  # the guards read them again, and report the error
-            plan[UNRELATED] = await find_outages_of_other_keys(
-                ctx, retiring, rows, plan["instances"]
-            )
+        if were_all_enabled(plan):
+            with suppress(AzureError):  # the guards read them again, and report the error
+                plan[UNRELATED] = await find_outages_of_other_keys(
+                    ctx, retiring, rows, plan["instances"]
+                )
     return plan
 
 
@@ -175,23 +177,42 @@ async def _plan_replacement(
     users: KeyUsers,
     newest: KeyProperties,
 ) -> KeyReplacement:
-    """Return the version that the instances will be switched to, and their present protectors.
+    """Return the version that replaces the retiring ones, and those of them that are in use.
 
-    Unless it exists already, it will be like the newest version, but no smaller than a protector.
+    Unless it exists already, it will be like the newest version, but no smaller than one in use.
+    If their consumers couldn't use such a version, it will be like the one in use.
     """
-    in_use = {
-        key_and_version(running.protector.uri)[1] or retiring.newest
-        for running in users.instances
-        if retiring.protects(running.protector.uri)
-    }
-    protectors = [key for key in existing if key.version in in_use]
-    old = await each(lambda key: read_properties(ctx, retiring, key), protectors)
-    if existing_version := choose_new_version(existing, retiring, ctx.now_ms):
-        return {"new": await read_properties(ctx, retiring, existing_version), "old": old}
+    sql_uris = [running.protector.uri for running in users.instances]
+    other_uris: list[str] = []
+    for consumer in users.consumers:
+        uris = sql_uris if consumer.type == SQL_SERVER else other_uris
+        uris.append(consumer.used_uri or consumer.key_uri)
+    of_sql = _versions_in_use(retiring, existing, sql_uris)
+    of_others = _versions_in_use(retiring, existing, other_uris)
+    in_use = [*of_sql, *(key for key in of_others if key not in of_sql)]
+    old = await each(lambda key: read_properties(ctx, retiring, key), in_use)
+    if chosen := choose_new_version(existing, retiring, ctx.now_ms):
+        new = await read_properties(ctx, retiring, chosen)
+        return {"new": new, "old": old, "existing_version": chosen.version}
     new = newest.copy()
+    if old and is_unfit_for(newest, old[0]):
+        new = old[0].copy()
+        new["exportable"] = newest["exportable"]
     new["name"] = f"{retiring.key} (a new version)"
-    new["bits"] = max(key["bits"] for key in (new, *old))
+    if new["bits"] or not new["kind"]:  # it is an RSA key, or may be one
+        needed_bits = max((key["bits"] for key in old), default=0)
+        if of_sql:  # another consumer's version can be larger than SQL accepts
+            needed_bits = min(needed_bits, max(SQL_KEY_BITS))
+        new["bits"] = max(new["bits"], needed_bits)
     return {"new": new, "old": old}
+
+
+def _versions_in_use(
+    retiring: RetiringVersions, existing: Sequence[KeyVersion], uris: Iterable[str]
+) -> list[KeyVersion]:
+    """Return the retiring versions that consumers with these key URIs use."""
+    used = {key_and_version(uri)[1] or retiring.newest for uri in uris if retiring.protects(uri)}
+    return [key for key in existing if key.version in used]
 
 
 def _choose_versions(
@@ -426,7 +447,10 @@ async def observe_retiring(ctx: StepContext) -> dict[str, Any]:
 
 
 async def observe_new_version(ctx: StepContext) -> KeyReplacement | None:
-    """Return the planned version and the protectors that it replaces; None if the plan has none."""
+    """Return the planned version and those that it replaces; None if the plan has none.
+
+    The plan stays true, because the run uses no version that someone else creates later.
+    """
     replacement: KeyReplacement | None = ctx.plan["retiring"].get("replacement")
     return replacement
 

@@ -21,6 +21,7 @@ from drengine.model.cloud import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersi
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
 from drengine.model.key_properties import (
+    WRAP_OPERATIONS,
     KeyProperties,
     KeyReplacement,
     is_hsm_protected,
@@ -36,7 +37,6 @@ OTHER: Final = "other"
 OLDER: Final = "older"
 NO_SOURCE: Final = "no source"
 
-_SQL_OPERATIONS: Final = frozenset({"unwrapKey", "wrapKey"})
 _INHERITED_OPERATIONS: Final = frozenset({"decrypt", "encrypt", "sign", "verify"})
 """The other operations that a new key permits if the old one does: neither import nor export."""
 
@@ -211,11 +211,11 @@ async def _plan_new_key(
     Raises:
         InputError: a default would make the new key weaker than a protector.
     """
-    uris = [str(member["protector"]["uri"]) for member in members]
-    protectors = await each(partial(_read_protector, ctx, vaults), filter(None, uris))
+    uris = [str(member["protector"]["uri"]) for member in members if member["protector"]["uri"]]
+    protectors = await each(partial(_read_protector, ctx, vaults), uris)
     old_keys = list({protector["name"]: protector for protector in protectors}.values())
     inherited = _INHERITED_OPERATIONS.intersection(*(old["operations"] for old in old_keys))
-    operations = sorted(_SQL_OPERATIONS | inherited)
+    operations = sorted(WRAP_OPERATIONS | inherited)
     if not ctx.values.get("key_type") or not ctx.values.get("key_size"):
         return {"operations": operations}
     new: KeyProperties = {
@@ -226,8 +226,10 @@ async def _plan_new_key(
         "operations": operations,
         "exportable": False,
     }
-    for old in old_keys:
-        _refuse_weaker_default(old, new, ctx.values.get(DEFAULTED.name) or ())
+    defaulted = ctx.values.get(DEFAULTED.name) or ()
+    for uri, old in zip(uris, protectors, strict=True):
+        in_standard_vault = any(holds(vault, uri) and not vault.premium for vault in vaults)
+        _refuse_weaker_default(old, new, defaulted, in_standard_vault=in_standard_vault)
     replacement: KeyReplacement = {"new": new, "old": old_keys}
     return {"operations": operations, "replacement": replacement}
 
@@ -248,14 +250,15 @@ async def _read_protector(ctx: StepContext, vaults: Sequence[Vault], uri: str) -
 
 
 def _refuse_weaker_default(
-    old: KeyProperties, new: KeyProperties, defaulted: Sequence[str]
+    old: KeyProperties, new: KeyProperties, defaulted: Sequence[str], *, in_standard_vault: bool
 ) -> None:
     """Refuse a type or size that may weaken the protector, unless a person has chosen it.
 
     Raises:
         InputError: it comes from a default. The message names the input.
     """
-    may_be_in_hsm = is_hsm_protected(old["kind"]) or not old["kind"]
+    # A Standard vault has only software keys.
+    may_be_in_hsm = is_hsm_protected(old["kind"]) if old["kind"] else not in_standard_vault
     if "key_type" in defaulted and may_be_in_hsm and not is_hsm_protected(new["kind"]):
         state = f"is {old['kind']}" if old["kind"] else "can't be read, and may be RSA-HSM"
         raise InputError(

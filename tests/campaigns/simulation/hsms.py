@@ -394,7 +394,7 @@ class SimData:
     async def versions(self, key: str) -> list[Any]:
         return [one for one in await self.keys() if one.name == key]
 
-    async def add_version(self, newest: Any, expires: int | None, **_: int) -> None:
+    async def add_version(self, newest: Any, expires: int | None, **_: int) -> str:
         cloud = self._cloud
 
         def effect(request: Request) -> None:
@@ -406,6 +406,7 @@ class SimData:
             self._hsm.keys = [*self._hsm.keys, made]
 
         await cloud.change("new-version", effect, (cloud.root, "new-version"))
+        return self._hsm.keys[-1].version
 
     async def enable_key(self, key: str, version: str, *, enabled: bool) -> None:
         cloud, name = self._cloud, "enable" if enabled else "disable"

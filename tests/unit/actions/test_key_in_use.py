@@ -5,18 +5,28 @@ from __future__ import annotations
 import asyncio
 import base64
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from support.fake_reads import context
 from support.key_estate import NEW, OLD, Estate, Keys, consumer, kid, version
 
+from drengine.actions.action import Absent
 from drengine.actions.keys.backups import NEEDED_TAG, OF_TAG, OTHERS, UseRecord
 from drengine.actions.keys.retiring import discover_retiring, find_consumers_without_key
 from drengine.actions.registry import REGISTRY
-from drengine.errors import AzureError
-from drengine.model.cloud import Database, FailoverGroup, Instance, KeptBackup, Permission
+from drengine.errors import AzureError, GuardError
+from drengine.model.cloud import (
+    Database,
+    FailoverGroup,
+    Instance,
+    KeptBackup,
+    OperationState,
+    OperationStatus,
+    Permission,
+)
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
 from drengine.model.findings import Findings, all_hold
 from drengine.model.known import SignedEstate
@@ -589,19 +599,72 @@ def test_a_new_version_is_no_smaller_than_the_protector_although_the_newest_vers
 def test_a_weaker_version_that_exists_already_is_a_warning_at_the_gate_and_in_the_step():
     estate = with_smaller_newest_version(key_ops=("sign", "unwrapKey", "wrapKey"), exportable=True)
     ctx = planned(estate, OLD, compromised=True)
-    warnings = judged(ctx, "new-version")
+    *warnings, foreign = judged(ctx, "new-version")
+    assert (foreign.severity, f"tde/{NEW}" in foreign.message) == ("warn", True)
     assert [(finding.severity, finding.message) for finding in warnings] == [
         ("warn", f"the new key has 2048 bits, and tde/{OLD} has 3072"),
         ("warn", f"the new key permits sign, and tde/{OLD} does not"),
         ("warn", f"the new key may be exportable, and tde/{OLD} is not"),
     ]
-    assert asyncio.run(REGISTRY.actions["key.new_version"].verify(ctx)).findings[1:] == warnings
+    assert asyncio.run(REGISTRY.actions["key.new_version"].verify(ctx)).findings[1:] == (*warnings,)
+
+
+def test_a_version_that_someone_creates_after_the_plan_is_neither_used_nor_copied():
+    hsm = Keys(rsa(f"tde/{OLD}", 3072))
+    estate = Estate(target=hsm)
+    estate.links["mi"] = [kid(f"tde/{OLD}")]
+    ctx, action = planned(estate, compromised=True), REGISTRY.actions["key.new_version"]
+    approved = fact(ctx, "new-version")
+    hsm.there.append(rsa(f"tde/{NEW}", 2048, "2026-10-01", key_ops=("sign",)))
+    assert isinstance(asyncio.run(action.probe(ctx)), Absent)
+    assert not all_hold(asyncio.run(action.verify(ctx)).findings), "as after mark-done"
+    ctx = replace(ctx, outputs={ctx.step: asyncio.run(action.start(ctx))})
+    assert (hsm.min_bits, hsm.there[-1].key_ops) == (3072, ("unwrapKey", "wrapKey"))
+    hsm.there.append(rsa("tde/imported", 3072, "2026-11-01"))
+    assert asyncio.run(action.verify(ctx)).outputs == {"version": "new"}
+    assert fact(ctx, "new-version") == approved
+
+    def next_request(new_version: str) -> Any:
+        group = {"name": "mi", "members": [{"id": "/mi", "name": "mi", "role": "Primary"}]}
+        values = {"group": group, "retiring": {**ctx.plan["retiring"], "new_version": new_version}}
+        switch = REGISTRY.actions["key.replace_protector"]
+        return asyncio.run(switch.before(replace(ctx, values=values)))
+
+    assert next_request("new")["link"] == kid("tde/new")
+    with pytest.raises(GuardError):
+        next_request("")  # the step was skipped
+
+
+@pytest.mark.parametrize(
+    ("kind", "bits", "new_bits"),
+    [(SQL_SERVER, 3072, 3072), (STORAGE_ACCOUNT, 4096, 4096), (SQL_SERVER, 4096, 3072)],
+)
+def test_a_new_version_is_no_smaller_than_that_of_another_consumer(kind, bits, new_bits):
+    estate = Estate(target=Keys(rsa(f"tde/{OLD}", bits), rsa(f"tde/{NEW}", 2048, "2026-10-01")))
+    (finding,) = judged(planned(estate, compromised=True), "new-version")
+    assert "compared with nothing" in finding.message
+    estate.others = [consumer(kind, "user", kid(f"tde/{OLD}"))]
+    assert fact(planned(estate, compromised=True), "new-version")["new"]["bits"] == new_bits
+
+
+@pytest.mark.parametrize(
+    "unfit", [{"key_ops": ("wrapKey",)}, {"kty": "EC-HSM", "crv": "P-256", "n": ""}]
+)
+def test_a_version_that_sql_cannot_use_is_neither_taken_nor_copied(unfit):
+    estate = with_smaller_newest_version(**unfit)
+    assert NEW in blocked(planned(estate, OLD, compromised=True), "new-version")
+    ctx = planned(estate, compromised=True)
+    asyncio.run(REGISTRY.actions["key.new_version"].start(ctx))
+    created = estate.data["target"].there[-1]
+    assert (created.kty, created.crv, created.key_ops) == ("RSA-HSM", "", ("unwrapKey", "wrapKey"))
 
 
 def test_the_command_for_a_new_version_of_an_ec_key_keeps_its_curve():
-    estate = Estate(target=Keys(version(f"tde/{OLD}", kty="EC-HSM", crv="P-521")))
+    estate = Estate(
+        target=Keys(version(f"tde/{OLD}", kty="EC-HSM", crv="P-521", key_ops=("deriveKey", "sign")))
+    )
     manual = REGISTRY.actions["key.new_version"].manual(planned(estate, compromised=True))
-    assert manual.endswith("--kty EC-HSM --curve P-521")
+    assert manual.endswith("--kty EC-HSM --curve P-521 --ops sign")
 
 
 OTHER_KEY = kid(f"other/{'c' * 32}")
@@ -703,3 +766,51 @@ def test_after_a_manual_disabling_only_the_outages_that_the_plan_saw_are_ignored
     estate.sick["mi"].append(lacking(OTHER_KEY, "late"))
     assert fact(ctx, "key-use")["inaccessible"] == ["mi/late"]
     assert watch(ctx).outputs == {"lost": "mi/late"}
+
+
+def test_no_outage_is_ignored_if_a_version_was_disabled_before_the_plan():
+    estate = with_outage(lacking(OTHER_KEY))
+    asyncio.run(estate.data["target"].enable_key("tde", OLD, enabled=False))
+    ctx = planned(estate, OLD, compromised=True)
+    estate.sick["mi"].append(lacking(OTHER_KEY, "late"))
+    assert fact(ctx, "key-use")["inaccessible"] == ["mi/db", "mi/late"]
+    assert watch(ctx).outputs == {"lost": "mi/db, mi/late"}
+
+
+NOT_ALLOWED = AzureError("no vault access", status=400, service_code="CMKOperationNotAllowed")
+
+
+def test_a_link_that_an_instance_with_an_ignored_outage_keeps_is_a_manual_task():
+    estate: Any = with_outage(lacking(OTHER_KEY))
+    estate.links["mi-well"] = [OTHER_KEY, kid(f"tde/{OLD}")]
+    ctx = planned(estate, OLD, compromised=True)
+    assert perform(ctx, "key.unlink").more
+    assert estate.links["mi-well"] == [OTHER_KEY]
+    estate.delete_key = AsyncMock(side_effect=NOT_ALLOWED)
+    refused = perform(ctx, "key.unlink")
+    assert ([finding.severity for finding in refused.findings], refused.more) == (["warn"], False)
+    ctx = replace(disable(ctx), values={"lost": ""})
+    assert not all_hold(perform(ctx, "key.check_retired").findings), "no refusal is recorded"
+    steps = {**ctx.by_action, "key.unlink": StepState("unlink", outputs=refused.outputs)}
+    unlink, check = perform(replace(ctx, by_action=steps), "key.check_retired").outputs[WORK_LEFT]
+    assert f"az sql mi key delete --mi mi -g rg -k {kid(f'tde/{OLD}')}" in unlink
+    assert "mi/db" in check
+
+
+def test_a_link_that_such_an_instance_does_not_take_back_is_a_manual_task():
+    estate: Any = with_outage(lacking(OTHER_KEY))
+    ctx = planned(estate, OLD, compromised=True)
+    perform(ctx, "key.unlink")
+    estate.put_key = AsyncMock(side_effect=NOT_ALLOWED)
+    (task,) = perform(ctx, "key.link_again").outputs[WORK_LEFT]
+    assert "az sql mi key create --mi mi " in task
+
+
+@pytest.mark.parametrize(("compromised", "state"), [(True, "SUCCEEDED"), (False, "FAILED")])
+def test_a_failed_unlinking_is_tolerated_only_for_an_ignored_outage(compromised, state):
+    estate: Any = with_outage(lacking(OTHER_KEY))
+    failed = OperationStatus(OperationState.FAILED)
+    estate.operations = SimpleNamespace(poll=AsyncMock(return_value=failed))
+    ctx, action = planned(estate, OLD, compromised=compromised), REGISTRY.actions["key.unlink"]
+    ctx = replace(ctx, before=asyncio.run(action.before(ctx)))
+    assert asyncio.run(action.poll(ctx, Mock())).state is OperationState[state]

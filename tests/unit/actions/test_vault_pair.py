@@ -361,7 +361,6 @@ def rotation(kind: str = "RSA", size: int = 3072, *defaulted: str) -> dict[str, 
             rotation("RSA", 3072, "key_type"),
             "key_type=RSA-HSM",
         ),
-        ([key(WEST, kty="", enabled=False)], rotation("RSA", 3072, "key_type"), "key_type=RSA-HSM"),
         ([key(WEST, bits=3072)], rotation("RSA", 2048, "key_size"), "key_size=3072"),
     ],
 )
@@ -369,6 +368,15 @@ def test_a_default_that_may_weaken_the_protector_makes_no_plan(versions, new, op
     with pytest.raises(InputError) as refused:
         context(Pair(versions), **new)
     assert f"--input {option}" in refused.value.hint
+
+
+def test_a_disabled_protector_may_be_in_an_hsm_only_in_a_premium_vault():
+    disabled, new = [key(WEST, kty="", enabled=False)], rotation("RSA", 3072, "key_type")
+    with pytest.raises(InputError) as refused:
+        context(Pair(disabled), **new)
+    assert "--input key_type=RSA-HSM" in refused.value.hint
+    standard = Pair(disabled, vaults_there=(replace(WEST, premium=False), NORTH))
+    assert context(standard, **new).plan["pair"]["replacement"]["new"]["kind"] == "RSA"
 
 
 def test_the_defaults_replace_a_software_key_without_a_warning():
@@ -428,3 +436,4 @@ def test_a_rotation_warns_of_an_older_key_that_only_one_vault_has(world, text):
     assert (found.severity, text in found.message) == (Severity.WARN, True)
     (copied,) = findings("vault-old-keys", Pair(second=COPY), new_key="tde-2")
     assert copied.severity is Severity.OK
+    assert copied.message.endswith("linked from kv-we")

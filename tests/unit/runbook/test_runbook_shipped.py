@@ -49,7 +49,9 @@ def test_network_rules_come_last_because_they_may_shut_out_whoever_works_on_the_
 def test_each_group_with_a_compromised_key_gets_its_versions_and_no_rows_of_all_instances():
     found = {"key": "tde", "whole": False, "newest": "b", "versions": [{"version": "a"}]}
     given = shipped("key-retirement").step("replace").with_["retiring"]
-    assert resolve(given, {"plan": {"retiring": {**found, "rows": ["of 300 instances"]}}}) == found
+    plan = {"retiring": {**found, "rows": ["of 300 instances"]}}
+    steps = {"new-version": {"outputs": {"version": "c"}}}
+    assert resolve(given, {"plan": plan, "steps": steps}) == {**found, "new_version": "c"}
 
 
 def test_the_primary_of_a_failover_group_is_tried_while_its_secondary_gets_the_key():

@@ -453,6 +453,8 @@ def _describe_new_key(fact: KeyReplacement | None) -> Iterator[str]:
         yield f"The new key {new['name']} is {kind}, and permits {operations}."
     else:
         yield f"The type and size of the new key {new['name']} are unknown."
+    if "existing_version" in fact:
+        yield "It exists already: this run did not create it."
     if new["exportable"]:
         yield "It may be exportable, like the key's newest version."
     changes = find_changes(fact)
@@ -498,7 +500,9 @@ _HSM: Final = Wording(
     " soft_delete_days run_tag bypass default_action public_access" + _DELETED,
 )
 _KEY: Final = "name kind bits curve operations exportable"
-_NEW_KEY: Final = Wording(_describe_new_key, _keys_below("new", _KEY) + _keys_below("old", _KEY))
+_NEW_KEY: Final = Wording(
+    _describe_new_key, "existing_version" + _keys_below("new", _KEY) + _keys_below("old", _KEY)
+)
 _STANDBY: Final = "source exists standby_of state refreshed_at"
 _ROLE: Final = "principal role scope of"
 _ROLES: Final = "inventory_at key_roles_known" + _keys_below("roles", _ROLE)
