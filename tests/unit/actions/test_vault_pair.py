@@ -437,3 +437,22 @@ def test_a_rotation_warns_of_an_older_key_that_only_one_vault_has(world, text):
     (copied,) = findings("vault-old-keys", Pair(second=COPY), new_key="tde-2")
     assert copied.severity is Severity.OK
     assert copied.message.endswith("linked from kv-we")
+
+
+@pytest.mark.parametrize(
+    ("kty", "bits", "is_accepted"),
+    [("RSA-HSM", 3072, True), ("RSA", 3072, False), ("RSA-HSM", 2048, False)],
+)
+def test_a_key_that_someone_else_created_must_be_as_strong_as_approved(kty, bits, is_accepted):
+    world = Pair([key(WEST, kty="RSA-HSM", key_ops=WRAPS)])
+    ctx = context(world, **rotation("RSA-HSM"))
+    world.first.append(key(WEST, "tde-2", kty=kty, bits=bits, key_ops=WRAPS))
+    world.second.append(key(NORTH, "tde-2", kty=kty, bits=bits, key_ops=WRAPS))
+    verified = asyncio.run(REGISTRY.actions["keyvault.create_key"].verify(ctx))
+    assert verified.findings[0].holds is is_accepted
+    switch = REGISTRY.actions["keyvault.set_protector"]
+    if is_accepted:
+        assert isinstance(asyncio.run(switch.probe(ctx)), Absent)
+    else:  # also if the step that creates it was skipped
+        with pytest.raises(GuardError):
+            asyncio.run(switch.probe(ctx))
