@@ -737,7 +737,7 @@ UNLINK: Final = ChangeLinks(
         rest="DELETE {mi}/keys/{name}",
         in_production="unlinks keys from SQL instances",
         needs=Needs(("key.retiring",)),
-        reads=("compromised",),
+        reads=("compromised", "target_hsm"),
         permissions=Permissions(instances=("Microsoft.Sql/managedInstances/keys/delete",)),
     )
 )
@@ -748,7 +748,7 @@ UNLINK_STANDBYS: Final = ChangeLinks(
         in_production="unlinks keys from SQL instances",
         rest="DELETE {mi}/keys/{name}",
         needs=Needs(("key.retiring",)),
-        reads=("compromised",),
+        reads=("compromised", "target_hsm"),
         permissions=Permissions(instances=("Microsoft.Sql/managedInstances/keys/delete",)),
     ),
     of_standbys=True,
@@ -759,7 +759,7 @@ LINK_AGAIN: Final = ChangeLinks(
         "Link the key to the instances again",
         request_kind=RequestKind.PROTECTIVE,
         needs=Needs(("key.retiring",)),
-        reads=("compromised",),
+        reads=("compromised", "target_hsm"),
     ),
     links=True,
 )
