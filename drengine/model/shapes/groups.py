@@ -1,0 +1,103 @@
+"""Declare the managed instances of a plan: `sqlmi.groups` and `sqlmi.stopped`."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+
+class PlannedDatabase(TypedDict):
+    """A database, with its status at the time of planning."""
+
+    name: str
+    status: str
+
+
+class PlannedProtector(TypedDict):
+    """The TDE protector of an instance at the time of planning.
+
+    Attributes:
+        moves: whether it is a key of the HSM, and so is to be switched.
+    """
+
+    uri: str
+    auto_rotation: bool
+    moves: bool
+
+
+class GroupMember(TypedDict):
+    """A managed instance in a group of the plan.
+
+    Attributes:
+        principals: the object ids of its managed identities.
+        role: `Primary`, `Secondary` or `Standalone`.
+        keys: the names of its linked keys that are on the HSM.
+        unread: why it couldn't be read. Its databases, keys and protector are empty then.
+    """
+
+    id: str
+    name: str
+    resource_group: str
+    location: str
+    tier: str
+    fqdn: str
+    principals: list[str]
+    role: str
+    databases: list[PlannedDatabase]
+    keys: list[str]
+    protector: PlannedProtector
+    unread: NotRequired[str]
+
+
+class FailoverGroupName(TypedDict):
+    """The name and resource group of a failover group in Azure."""
+
+    name: str
+    resource_group: str
+
+
+class MissingPartner(TypedDict):
+    """The failover partner of an instance that is switched alone.
+
+    Attributes:
+        failover_group: the name of their failover group.
+        role: the role of the instance that is switched, not that of its partner.
+        partner: the partner's resource id.
+    """
+
+    failover_group: str
+    role: str
+    partner: str
+
+
+class PlannedGroup(TypedDict):
+    """The two instances of a failover group, or one instance alone. It becomes one child run.
+
+    Attributes:
+        id: `fog:NAME`, or the resource id of the one instance.
+        failover_group: None for an instance that is switched alone.
+        members: the primary comes first.
+        unread: why the group couldn't be read completely. The plan doesn't switch it then.
+        written_off: the partner, if it was declared permanently lost.
+        elsewhere: the partner, if it is unreachable.
+    """
+
+    name: str
+    id: str
+    failover_group: FailoverGroupName | None
+    members: list[GroupMember]
+    unread: NotRequired[str]
+    written_off: NotRequired[MissingPartner]
+    elsewhere: NotRequired[MissingPartner]
+
+
+class StoppedInstance(TypedDict):
+    """A stopped instance that uses the HSM. The plan names it, and doesn't touch it.
+
+    Attributes:
+        instance: its resource id. A run would lock an item that has a member `id`.
+    """
+
+    instance: str
+    name: str
+    location: str
+    state: str
