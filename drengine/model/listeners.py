@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final
 
-from drengine.model.recorded_text import is_about_missing_key
+from drengine.model.earlier_releases.tasks import is_about_missing_key
 from drengine.model.run import LOST_LISTENERS, WORK_LEFT, StepState
 
 DELETED_LISTENERS: Final = "deleted_listeners"

@@ -39,13 +39,13 @@ from drengine.model.addresses import is_loopback
 from drengine.model.catalogue import COMMANDS
 from drengine.model.cloud import find_named
 from drengine.model.consumers import POSTGRES_SERVER
+from drengine.model.earlier_releases.tasks import is_about_missing_key
 from drengine.model.findings import Finding, format_count, format_names, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.known import role_assignments_in
 from drengine.model.protected import STANDBY, Protected
-from drengine.model.recorded_text import is_about_missing_key
 from drengine.shell import command
 
 _JOIN: Final = "drengine join --custodian-key FILE --sd-file FILE"

@@ -59,6 +59,7 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
+from drengine.model.earlier_releases.tasks import late_inputs
 from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import (
     ACCEPT_MISSING,
@@ -70,7 +71,6 @@ from drengine.model.ids import RunId, region_key
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.outage import InaccessibleDatabase, awaits_reseeding
 from drengine.model.plan import Plan
-from drengine.model.recorded_text import late_inputs
 from drengine.model.run import REJECTED, RunStatus, StepStatus
 from drengine.model.runbook import RunClass
 from drengine.shell import command

@@ -15,6 +15,13 @@ from typing import Any, Final
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, PROVES_SEEDING, steps_that
 from drengine.model.canonical import sha256_hex
+from drengine.model.earlier_releases.tasks import (
+    consumer_of,
+    is_about_missing_key,
+    kinds_by_words,
+    late_inputs,
+    repeats_failed_switch,
+)
 from drengine.model.findings import format_names
 from drengine.model.follow_up import (
     ALL_KNOWN,
@@ -26,14 +33,7 @@ from drengine.model.follow_up import (
 )
 from drengine.model.known_inputs import as_names
 from drengine.model.listeners import WORKING_GROUPS, LostListener
-from drengine.model.recorded_text import (
-    consumer_of,
-    is_about_missing_key,
-    is_about_retention,
-    kinds_by_words,
-    late_inputs,
-    repeats_failed_switch,
-)
+from drengine.model.recorded_text import is_about_retention
 from drengine.model.run import WORK_LEFT, RunState, RunStatus, StepStatus, manual_tasks
 from drengine.model.times import utc_text
 
