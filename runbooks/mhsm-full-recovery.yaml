@@ -10,238 +10,16 @@ description: >-
   new HSM. Ends with a backup and an inventory of the new HSM.
 objectives: {rto: 4h, rpo: 24h}
 
-inputs:
-  source_hsm:
-    type: hsm_name
-    description: name of the lost HSM
-  target_hsm:
-    type: hsm_name
-    description: name of the HSM to create; you can reuse the old name only if Azure reports it as available
-  resource_group:
-    type: string
-    description: resource group of the new HSM
-  location:
-    type: location
-    description: region of the new HSM, in the same geography as the source
-  inventory:
-    type: document
-    description: the latest inventory of the source HSM (drengine inventory); without it, fewer checks are possible
-    optional: true
-  sd_file:
-    type: file
-    description: the security domain file of the source HSM; the run reads it, but never decrypts it
-  container_url:
-    type: url
-    description: "the blob container with the source's backups, https://ACCOUNT.blob.core.windows.net/CONTAINER"
-  backup:
-    type: backup_folder
-    description: the backup folder, or latest
-    default: latest
-  protects_sql:
-    type: bool
-    description: whether SQL Managed Instances use the keys; if true, purge protection is enabled permanently
-    default: true
-  target_container_url:
-    type: url
-    description: a writable container for the backups that this run takes, if container_url is read-only
-    optional: true
-  storage_identity:
-    type: resource_id
-    description: user-assigned managed identity with read and write access to the container (recommended)
-    optional: true
-  storage_sas:
-    type: secret
-    description: >-
-      instead of an identity, a container SAS with the permissions crdwl, as a reference such as
-      env:SAS; or mint:user-delegation, which creates one with your own sign-in when it is needed
-    optional: true
-  admins:
-    type: string_list
-    description: additional initial administrators (object ids)
-    default: []
-  sku:
-    type: string
-    description: SKU of the new HSM; by default the source's SKU from the inventory, or else Standard_B1
-    optional: true
-  soft_delete_days:
-    type: int
-    description: >-
-      soft-delete retention of the new HSM, 7 to 90 days; by default the source's retention from the
-      inventory
-    default: 90
-  public_access:
-    type: bool
-    description: false if a policy forbids HSMs with public access; this machine then needs a private endpoint
-    default: true
-  operator_addresses:
-    type: string_list
-    description: public IPv4 addresses of this machine; with them the new HSM's firewall has default Deny, and allows
-      only these and trusted services
-    optional: true
-  allow_all_networks:
-    type: bool
-    description: true to create the new HSM public although its source was private; it becomes private at the end
-    default: false
-  tags:
-    type: object
-    description: 'tags of the new HSM in addition to those of the source, as in {"cost-center": "4711"}'
-    optional: true
-  incident_at:
-    type: time
-    description: when the incident began; the recovery time is measured from this moment
-    default: now
-  autoheal_window:
-    type: duration
-    description: how long inaccessible databases can still auto-heal (30 minutes today; 8 hours before 2022)
-    default: 30m
-  rpo_ms:
-    type: duration
-    description: the recovery point objective (RPO) that the age of the backup is compared with
-    default: 24h
-  protected_names:
-    type: string_list
-    description: names of HSMs that must never be used as a target
-    default: []
-  overwrite:
-    type: string
-    description: name of the target HSM, to confirm that the restore may replace the keys it already has
-    default: ""
-  adopt:
-    type: string
-    description: id of a cancelled run whose HSM you want to reuse; set target_hsm to that HSM's name
-    default: ""
-  written_off:
-    type: string
-    description: >-
-      name of the source HSM, to confirm that it was permanently lost with its region although Azure
-      still lists it
-    default: ""
-  written_off_instances:
-    type: string_list
-    description: >-
-      names of instances that were permanently lost with their region; the run neither contacts them nor
-      waits for them
-    default: []
-  write_off_reason:
-    type: string
-    description: why those instances are written off; shown to approvers and in the report
-    default: ""
-  soak:
-    type: duration
-    description: how long the databases must stay online before the run succeeds
-    default: 20m
-  parallel:
-    type: int
-    description: how many groups of instances are switched at once; a higher number shortens the recovery
-    default: 4
-  stop_after_failures:
-    type: int
-    description: how many groups may fail before the run stops starting new ones and waits to be resumed
-    default: 1
-  search_tenant:
-    type: bool
-    description: false if a parent runbook searches all subscriptions and takes the new inventory after its own steps
-    default: true
-  switch_consumers:
-    type: bool
-    description: >-
-      true to switch disks, storage accounts and SQL Database servers as soon as the keys are verified,
-      beside the managed instances; under a new name, an HSM administrator approves that. If such
-      consumers exist, purge protection is enabled permanently
-    default: false
-
-discovery:
-  abandoned:
-    source: hsm.abandoned
-    when: "${inputs.adopt != ''}"
-    with:
-      run: "${inputs.adopt}"
-      source_hsm: "${inputs.source_hsm}"
-      target_hsm: "${inputs.target_hsm}"
-      resource_group: "${inputs.resource_group}"
-      location: "${inputs.location}"
-      sd_file: "${inputs.sd_file}"
-      storage_identity: "${inputs.storage_identity}"
-  domain:
-    source: securitydomain.inspect
-    with: {file: "${inputs.sd_file}"}
-  known:
-    source: inventory.inspect
-    when: "${inputs.inventory != null}"
-    with: {file: "${inputs.inventory}", hsm: "${inputs.source_hsm}"}
-  backup:
-    source: backup.resolve
-    with:
-      source_hsm: "${inputs.source_hsm}"
-      container_url: "${inputs.container_url}"
-      target_container_url: "${inputs.target_container_url}"
-      region_lost_with: "${inputs.written_off}"
-      folder: "${inputs.backup}"
-      storage_sas: "${inputs.storage_sas}"
-      inventory: "${inputs.inventory}"
-      written_off: "${inputs.written_off_instances}"
-  groups:
-    source: sqlmi.groups
-    when: "${inputs.protects_sql}"
-    with:
-      hsm: "${inputs.source_hsm}"
-      written_off: "${inputs.written_off_instances}"
-      write_off_reason: "${inputs.write_off_reason}"
-      inventory: "${inputs.inventory}"
-  stopped:
-    source: sqlmi.stopped
-    when: "${inputs.protects_sql}"
-    with:
-      hsm: "${inputs.source_hsm}"
-      written_off: "${inputs.written_off_instances}"
-      inventory: "${inputs.inventory}"
-  consumers:
-    source: consumers.of
-    when: "${inputs.switch_consumers}"
-    with:
-      hsm: "${inputs.source_hsm}"
-      target: "${inputs.target_hsm}"
-      location: "${inputs.location}"
-      inventory: "${inputs.inventory}"
-      region_lost_with: "${inputs.written_off}"
-      written_off: "${inputs.written_off_instances}"
-  lineage:
-    source: hsm.lineage
-    with: {hsm: "${inputs.source_hsm}"}
-  network:
-    source: hsm.network
-    with:
-      hsm: "${inputs.target_hsm}"
-      resource_group: "${inputs.resource_group}"
-      location: "${inputs.location}"
-      inventory: "${inputs.inventory}"
-      public_access: "${inputs.public_access}"
-      only_from: "${inputs.operator_addresses}"
-      allow_all_networks: "${inputs.allow_all_networks}"
-      written_off: "${inputs.written_off}"
-      written_off_instances: "${inputs.written_off_instances}"
-  like:
-    source: hsm.like_source
-    with: {inventory: "${inputs.inventory}", identity: "${inputs.storage_identity}"}
-  policy:
-    source: hsm.policies
-    when: "${inputs.adopt == ''}"
-    with:
-      name: "${inputs.target_hsm}"
-      resource_group: "${inputs.resource_group}"
-      location: "${inputs.location}"
-      identity: "${inputs.storage_identity}"
-      further_identities: "${coalesce(plan.like.identities, null)}"
-      sku: "${inputs.sku}"
-      public_access: "${inputs.public_access}"
-      only_from: "${inputs.operator_addresses}"
-      trusted_services: true
-      firewall: "${coalesce(plan.network.firewall, null)}"
-      soft_delete_days: "${inputs.soft_delete_days}"
-      tags: "${inputs.tags}"
-      source_hsm: "${inputs.source_hsm}"
-      inventory: "${inputs.inventory}"
-
+# The procedure. The steps follow, then the inputs, then what planning discovers.
+#   1. Declare the source HSM lost (the incident commander approves).
+#   2. Create an empty HSM, or adopt the one of a cancelled run.
+#   3. Upload the source's security domain (a security officer approves; this can't be undone).
+#   4. Restore the source's backup (an HSM administrator approves; this can't be undone).
+#   5. Verify the keys and the role assignments.
+#   6. Switch the consumers to the new HSM. If it has the old name, revalidate their keys instead.
+#   7. Check for lost settings and missed consumers, back up, and restore the network rules.
+#   8. List the manual tasks.
+#   9. Only if the recovery is rejected or cancelled early: delete the empty HSM.
 phases:
   declare: Declare the HSM lost
   create: Create the new HSM
@@ -250,6 +28,7 @@ phases:
   switch: Switch the consumers
   verify: Verify, back up and finish
 
+# A gate's `rules` are checked for its approvers; a step's `guards` before and after its action.
 steps:
   # --- 1. Declare the source lost ---
 
@@ -260,9 +39,27 @@ steps:
       roles: [incident-commander]
       facts: [planned, source-hsm]
       rules:
-        [source-not-recoverable, target-not-protected, name-available, compared, H01, H04, H05, H06,
-         geography, rights, new-hsm, like-source, endpoints,
-         storage-identity, switch, new-address, T02, earlier-failover, kept-values, RPO, pipelines]
+        - source-not-recoverable  # the source HSM is neither running nor soft-deleted
+        - target-not-protected    # the target is not one of the protected HSMs
+        - name-available          # the target's name is available
+        - compared                # what can't be compared without an inventory
+        - H01                     # security domain, quorum and inventory belong together
+        - H04                     # the backup is the source's, and unchanged since the plan
+        - H05                     # the backup storage is usable
+        - H06                     # the resource group, provider and region accept the new HSM
+        - geography               # the target is in the source's geography
+        - rights                  # no missing permission, lock or deny assignment blocks a step
+        - new-hsm                 # Azure and its policies accept the new HSM's settings
+        - like-source             # how the new HSM will differ from the source
+        - endpoints               # the private endpoints can be created
+        - storage-identity        # the HSM's managed identity may write to the storage
+        - switch                  # no known problem blocks switching the instances
+        - new-address             # what a new HSM name means for the consumers
+        - T02                     # how much of the databases' auto-heal window is left
+        - earlier-failover        # whether an earlier run already replaced the source
+        - kept-values             # which values are older than the inventory
+        - RPO                     # the backup's age meets the recovery point objective
+        - pipelines               # whether a deployment pipeline could undo the recovery
       ask: Declare ${inputs.source_hsm} permanently lost, and rebuild it as ${inputs.target_hsm}?
     expected: {duration: 2m, source: "planning value: approvers are standing by"}
 
@@ -330,8 +127,15 @@ steps:
       tags: "${inputs.tags}"
     guards:
       before:
-        [source-not-recoverable, target-not-protected, name-available, H01, H04, H05, H06, new-hsm,
-         removable]
+        - source-not-recoverable  # the source HSM is neither running nor soft-deleted
+        - target-not-protected    # the target is not one of the protected HSMs
+        - name-available          # the target's name is available
+        - H01                     # security domain, quorum and inventory belong together
+        - H04                     # the backup is the source's, and unchanged since the plan
+        - H05                     # the backup storage is usable
+        - H06                     # the resource group, provider and region accept the new HSM
+        - new-hsm                 # Azure and its policies accept the new HSM's settings
+        - removable               # the operator may delete and purge the HSM again
       after: [hsm-provisioned]
 
   - id: create-hsm
@@ -356,8 +160,15 @@ steps:
       tags: "${inputs.tags}"
     guards:
       before:
-        [source-not-recoverable, target-not-protected, name-available, H01, H04, H05, H06, new-hsm,
-         adoptable]
+        - source-not-recoverable  # the source HSM is neither running nor soft-deleted
+        - target-not-protected    # the target is not one of the protected HSMs
+        - name-available          # the target's name is available
+        - H01                     # security domain, quorum and inventory belong together
+        - H04                     # the backup is the source's, and unchanged since the plan
+        - H05                     # the backup storage is usable
+        - H06                     # the resource group, provider and region accept the new HSM
+        - new-hsm                 # Azure and its policies accept the new HSM's settings
+        - adoptable               # an HSM to adopt is as its run left it
       after: [hsm-provisioned]
     irreversible: "${inputs.protects_sql or coalesce(plan.consumers.exist, false)
         or coalesce(plan.policy.purge_protection, false)}"
@@ -379,7 +190,7 @@ steps:
     action: hsm.protect
     guards:
       before: [target-is-ours]
-      after: [K09]
+      after: [K09]  # purge protection fits what the HSM protects
     irreversible: "${inputs.protects_sql or coalesce(plan.consumers.exist, false)}"
     expected: {duration: 4m, source: "recorded updates took 4 to 6 minutes; not needed if it is already enabled"}
 
@@ -437,7 +248,7 @@ steps:
     gate:
       roles: [security-officer]
       facts: [target-hsm, exchange-key, restore-blob]
-      rules: [CEREMONY]
+      rules: [CEREMONY]  # how the restore blob was created
       ask: Upload the security domain to ${inputs.target_hsm}? This can't be undone.
     expected: {duration: 2m, source: "planning value: approvers are standing by"}
 
@@ -472,8 +283,10 @@ steps:
     needs: [read-rights]
     action: hsm.backup
     guards:
-      before: [target-is-ours, H05]
-      after: [H02]
+      before:
+        - target-is-ours  # this run created or adopted the target
+        - H05             # the backup storage is usable
+      after: [H02]  # the target has been backed up
 
   - id: check-restore
     title: Run Azure's pre-restore check
@@ -481,8 +294,10 @@ steps:
     action: hsm.restore_check
     with: {folder: "${plan.backup.folder}"}
     guards:
-      before: [target-is-ours, H04]
-      after: [H04]
+      before:
+        - target-is-ours  # this run created or adopted the target
+        - H04             # the backup is the source's, and unchanged since the plan
+      after: [H04]  # the backup is the source's, and unchanged since the plan
     expected: {duration: 1m, source: planning value}
 
   # What it shows does not depend on the backup and its check: people decide meanwhile.
@@ -492,7 +307,11 @@ steps:
     gate:
       roles: [hsm-administrator]
       facts: [target-hsm, target-keys, backup-folder, restored-roles]
-      rules: [H03, H04, LOCKOUT, RPO]
+      rules:
+        - H03      # the target has no keys that the restore would replace
+        - H04      # the backup is the source's, and unchanged since the plan
+        - LOCKOUT  # someone can administer the target after the restore
+        - RPO      # the backup's age meets the recovery point objective
       ask: Restore this backup into ${inputs.target_hsm}? It replaces every key and role assignment there.
     expected: {duration: 2m, source: "planning value: approvers are standing by"}
 
@@ -503,8 +322,10 @@ steps:
     action: hsm.backup
     with: {only_if_old: true}
     guards:
-      before: [target-is-ours, H05]
-      after: [H02]
+      before:
+        - target-is-ours  # this run created or adopted the target
+        - H05             # the backup storage is usable
+      after: [H02]  # the target has been backed up
     expected: {duration: 30s, source: "recorded: 8 to 11 s with few keys; usually not needed"}
 
   - id: restore
@@ -514,8 +335,14 @@ steps:
     action: hsm.restore
     with: {folder: "${plan.backup.folder}", renewed_by: renew-backup}
     guards:
-      before: [target-is-ours, target-not-protected, H02, H03, H04, H05]
-      after: [access]
+      before:
+        - target-is-ours        # this run created or adopted the target
+        - target-not-protected  # the target is not one of the protected HSMs
+        - H02                   # the target has been backed up
+        - H03                   # the target has no keys that the restore would replace
+        - H04                   # the backup is the source's, and unchanged since the plan
+        - H05                   # the backup storage is usable
+      after: [access]  # the operator can still list keys and role assignments
     irreversible: true
 
   # --- 5. Prove keys and role assignments ---
@@ -753,3 +580,237 @@ steps:
     action: hsm.purge_copy
     guards: {after: [copy-purged]}
     expected: {duration: 5s, source: "not needed if the recovery goes ahead"}
+
+# The steps read these as `inputs.NAME`.
+inputs:
+  source_hsm:
+    type: hsm_name
+    description: name of the lost HSM
+  target_hsm:
+    type: hsm_name
+    description: name of the HSM to create; you can reuse the old name only if Azure reports it as available
+  resource_group:
+    type: string
+    description: resource group of the new HSM
+  location:
+    type: location
+    description: region of the new HSM, in the same geography as the source
+  inventory:
+    type: document
+    description: the latest inventory of the source HSM (drengine inventory); without it, fewer checks are possible
+    optional: true
+  sd_file:
+    type: file
+    description: the security domain file of the source HSM; the run reads it, but never decrypts it
+  container_url:
+    type: url
+    description: "the blob container with the source's backups, https://ACCOUNT.blob.core.windows.net/CONTAINER"
+  backup:
+    type: backup_folder
+    description: the backup folder, or latest
+    default: latest
+  protects_sql:
+    type: bool
+    description: whether SQL Managed Instances use the keys; if true, purge protection is enabled permanently
+    default: true
+  target_container_url:
+    type: url
+    description: a writable container for the backups that this run takes, if container_url is read-only
+    optional: true
+  storage_identity:
+    type: resource_id
+    description: user-assigned managed identity with read and write access to the container (recommended)
+    optional: true
+  storage_sas:
+    type: secret
+    description: >-
+      instead of an identity, a container SAS with the permissions crdwl, as a reference such as
+      env:SAS; or mint:user-delegation, which creates one with your own sign-in when it is needed
+    optional: true
+  admins:
+    type: string_list
+    description: additional initial administrators (object ids)
+    default: []
+  sku:
+    type: string
+    description: SKU of the new HSM; by default the source's SKU from the inventory, or else Standard_B1
+    optional: true
+  soft_delete_days:
+    type: int
+    description: >-
+      soft-delete retention of the new HSM, 7 to 90 days; by default the source's retention from the
+      inventory
+    default: 90
+  public_access:
+    type: bool
+    description: false if a policy forbids HSMs with public access; this machine then needs a private endpoint
+    default: true
+  operator_addresses:
+    type: string_list
+    description: public IPv4 addresses of this machine; with them the new HSM's firewall has default Deny, and allows
+      only these and trusted services
+    optional: true
+  allow_all_networks:
+    type: bool
+    description: true to create the new HSM public although its source was private; it becomes private at the end
+    default: false
+  tags:
+    type: object
+    description: 'tags of the new HSM in addition to those of the source, as in {"cost-center": "4711"}'
+    optional: true
+  incident_at:
+    type: time
+    description: when the incident began; the recovery time is measured from this moment
+    default: now
+  autoheal_window:
+    type: duration
+    description: how long inaccessible databases can still auto-heal (30 minutes today; 8 hours before 2022)
+    default: 30m
+  rpo_ms:
+    type: duration
+    description: the recovery point objective (RPO) that the age of the backup is compared with
+    default: 24h
+  protected_names:
+    type: string_list
+    description: names of HSMs that must never be used as a target
+    default: []
+  overwrite:
+    type: string
+    description: name of the target HSM, to confirm that the restore may replace the keys it already has
+    default: ""
+  adopt:
+    type: string
+    description: id of a cancelled run whose HSM you want to reuse; set target_hsm to that HSM's name
+    default: ""
+  written_off:
+    type: string
+    description: >-
+      name of the source HSM, to confirm that it was permanently lost with its region although Azure
+      still lists it
+    default: ""
+  written_off_instances:
+    type: string_list
+    description: >-
+      names of instances that were permanently lost with their region; the run neither contacts them nor
+      waits for them
+    default: []
+  write_off_reason:
+    type: string
+    description: why those instances are written off; shown to approvers and in the report
+    default: ""
+  soak:
+    type: duration
+    description: how long the databases must stay online before the run succeeds
+    default: 20m
+  parallel:
+    type: int
+    description: how many groups of instances are switched at once; a higher number shortens the recovery
+    default: 4
+  stop_after_failures:
+    type: int
+    description: how many groups may fail before the run stops starting new ones and waits to be resumed
+    default: 1
+  search_tenant:
+    type: bool
+    description: false if a parent runbook searches all subscriptions and takes the new inventory after its own steps
+    default: true
+  switch_consumers:
+    type: bool
+    description: >-
+      true to switch disks, storage accounts and SQL Database servers as soon as the keys are verified,
+      beside the managed instances; under a new name, an HSM administrator approves that. If such
+      consumers exist, purge protection is enabled permanently
+    default: false
+
+# Read once, when the plan is created. The steps read the results as `plan.NAME`.
+discovery:
+  abandoned:  # the HSM of the cancelled run that `adopt` names
+    source: hsm.abandoned
+    when: "${inputs.adopt != ''}"
+    with:
+      run: "${inputs.adopt}"
+      source_hsm: "${inputs.source_hsm}"
+      target_hsm: "${inputs.target_hsm}"
+      resource_group: "${inputs.resource_group}"
+      location: "${inputs.location}"
+      sd_file: "${inputs.sd_file}"
+      storage_identity: "${inputs.storage_identity}"
+  domain:  # what the security domain file contains
+    source: securitydomain.inspect
+    with: {file: "${inputs.sd_file}"}
+  known:  # what the inventory recorded about the source
+    source: inventory.inspect
+    when: "${inputs.inventory != null}"
+    with: {file: "${inputs.inventory}", hsm: "${inputs.source_hsm}"}
+  backup:  # the backup folder to restore
+    source: backup.resolve
+    with:
+      source_hsm: "${inputs.source_hsm}"
+      container_url: "${inputs.container_url}"
+      target_container_url: "${inputs.target_container_url}"
+      region_lost_with: "${inputs.written_off}"
+      folder: "${inputs.backup}"
+      storage_sas: "${inputs.storage_sas}"
+      inventory: "${inputs.inventory}"
+      written_off: "${inputs.written_off_instances}"
+  groups:  # the SQL Managed Instances that use the source, grouped with their partners
+    source: sqlmi.groups
+    when: "${inputs.protects_sql}"
+    with:
+      hsm: "${inputs.source_hsm}"
+      written_off: "${inputs.written_off_instances}"
+      write_off_reason: "${inputs.write_off_reason}"
+      inventory: "${inputs.inventory}"
+  stopped:  # the instances that are stopped
+    source: sqlmi.stopped
+    when: "${inputs.protects_sql}"
+    with:
+      hsm: "${inputs.source_hsm}"
+      written_off: "${inputs.written_off_instances}"
+      inventory: "${inputs.inventory}"
+  consumers:  # the disks, storage accounts and SQL Database servers to switch
+    source: consumers.of
+    when: "${inputs.switch_consumers}"
+    with:
+      hsm: "${inputs.source_hsm}"
+      target: "${inputs.target_hsm}"
+      location: "${inputs.location}"
+      inventory: "${inputs.inventory}"
+      region_lost_with: "${inputs.written_off}"
+      written_off: "${inputs.written_off_instances}"
+  lineage:  # the HSMs that the source replaced
+    source: hsm.lineage
+    with: {hsm: "${inputs.source_hsm}"}
+  network:  # the new HSM's firewall and private endpoints
+    source: hsm.network
+    with:
+      hsm: "${inputs.target_hsm}"
+      resource_group: "${inputs.resource_group}"
+      location: "${inputs.location}"
+      inventory: "${inputs.inventory}"
+      public_access: "${inputs.public_access}"
+      only_from: "${inputs.operator_addresses}"
+      allow_all_networks: "${inputs.allow_all_networks}"
+      written_off: "${inputs.written_off}"
+      written_off_instances: "${inputs.written_off_instances}"
+  like:  # the source's settings that the new HSM gets
+    source: hsm.like_source
+    with: {inventory: "${inputs.inventory}", identity: "${inputs.storage_identity}"}
+  policy:  # what Azure Policy requires of the new HSM
+    source: hsm.policies
+    when: "${inputs.adopt == ''}"
+    with:
+      name: "${inputs.target_hsm}"
+      resource_group: "${inputs.resource_group}"
+      location: "${inputs.location}"
+      identity: "${inputs.storage_identity}"
+      further_identities: "${coalesce(plan.like.identities, null)}"
+      sku: "${inputs.sku}"
+      public_access: "${inputs.public_access}"
+      only_from: "${inputs.operator_addresses}"
+      trusted_services: true
+      firewall: "${coalesce(plan.network.firewall, null)}"
+      soft_delete_days: "${inputs.soft_delete_days}"
+      tags: "${inputs.tags}"
+      source_hsm: "${inputs.source_hsm}"
+      inventory: "${inputs.inventory}"
