@@ -26,7 +26,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from drengine.lab import entra, faults, tokens
-from drengine.lab.arm import extensions, request_checks, rights, scope
+from drengine.lab.arm import extensions, outage, request_checks, rights, scope
 from drengine.lab.arm.request_checks import Budgets
 from drengine.lab.faults import FaultRule
 from drengine.lab.hsm import network, regions
@@ -35,7 +35,6 @@ from drengine.lab.http_messages import (
     NotReadyYet,
     Request,
     Response,
-    ResponseDelivery,
     Unreachable,
     arm_fault,
 )
@@ -180,8 +179,8 @@ class Dispatcher:
             response = self._run_handler(route, match, request, request_id)
         except LabFault as refusal:
             response = self._refuse(route, refusal, request, request_id)
-        except Unreachable:
-            response = Response(503, delivery=ResponseDelivery("reset"))
+        except Unreachable as unreachable:
+            response = Response(503, delivery=unreachable.delivery)
             self._log(request, response, {"unreachable": True})
         except Exception:  # noqa: BLE001 - a bug in the lab must not take the server down
             traceback.print_exc(file=sys.stderr)
@@ -283,8 +282,8 @@ class Dispatcher:
         """Run the route's handler and log the request, in one transaction.
 
         A Resource Manager request is first checked against its scope, the caller's permissions,
-        locks and deny assignments, any of which may raise a `LabFault`. If the handler raises
-        `NotReadyYet`, its work is done outside the transaction and the handler starts again.
+        locks, deny assignments and lost regions, any of which may raise a `LabFault`. If the
+        handler raises `NotReadyYet`, its work is done outside the transaction and it starts again.
         """
         outside_results: list[Any] = []
         for _ in range(MAX_PREPARATIONS):
@@ -294,7 +293,9 @@ class Dispatcher:
                     if route.auth == "arm":
                         scope.require(call)
                         extensions.require_unrestricted(tx, request)
-                        response = rights.filter_list(call, route.handler(call))
+                        outage.require_available(call)
+                        response = outage.filter_list(call, route.handler(call))
+                        response = rights.filter_list(call, response)
                     else:
                         response = route.handler(call)
                     tx.log_call(

@@ -104,7 +104,14 @@ class LabFault(Exception):
 
 
 class Unreachable(Exception):
-    """Raised by a handler whose host cannot be reached; the connection is then reset."""
+    """Raised by a handler whose host cannot be reached; the connection is then reset.
+
+    With `after_seconds`, the client first waits so many wall seconds without a response.
+    """
+
+    def __init__(self, after_seconds: float = 0.0) -> None:
+        super().__init__("the host cannot be reached")
+        self.delivery = ResponseDelivery("withhold" if after_seconds else "reset", after_seconds)
 
 
 class NotReadyYet(Exception):

@@ -147,6 +147,21 @@ class Settings:
     token_lifetime: int = 3600
     """Lifetime of a bearer token in wall seconds."""
 
+    # Open questions: Resource Manager while a region is lost.
+    lost_region_reads: Literal["answer", "fail", "hang"] = "answer"
+    """*open* Reading a resource of a lost region: 503 at once, or no response."""
+    lost_region_hang: float = 90
+    """How long such a read hangs before its connection is closed, in wall seconds."""
+    lost_region_lists: Literal["fail", "omit"] = "fail"
+    """*open* A list that needs a lost region: 502 `ProviderError` (or it hangs, if reads do), or
+    the list without that region's resources."""
+    lost_region_groups: Literal["usable", "read-only"] = "usable"
+    """*open* Whether resources of other regions can be created, changed and deleted in a resource
+    group of a lost region. Microsoft's texts disagree."""
+    lost_region_identities: Literal["usable", "unassignable"] = "usable"
+    """*open* Whether a managed identity of a lost region can be assigned to an HSM. Where it is
+    already assigned, it keeps working."""
+
     # Open questions: Managed HSM.
     transfer_key_on_reget: Literal["same", "new"] = "same"
     """*open* Whether reading the exchange key again makes a new one."""

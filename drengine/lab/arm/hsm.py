@@ -11,10 +11,10 @@ import uuid
 from datetime import datetime
 from typing import Any, Final
 
-from drengine.lab.arm import addresses, connections, policies, rights, scope
+from drengine.lab.arm import addresses, connections, outage, policies, rights, scope
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.extensions import TAGS_PATH, merge_requested_tags, respond_with_tags
-from drengine.lab.arm.subscription import require_offered
+from drengine.lab.arm.subscription import require_offered, require_within_isolation_scope
 from drengine.lab.hsm import domain, network, state
 from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
@@ -118,7 +118,7 @@ def _put(call: LabCall) -> Response:
     require_sku(resource["sku"], call.request.query.get("api-version", ""))
     require_offered(call, resource["location"])
     require_up(call.tx, resource["location"])
-    rights.require_assignable(call, _requested_identities(body))
+    _require_assignable(call, body, resource["location"])
     policies.require_allowed(call, body)
     _check_quota(call, resource["location"])
     settings = call.lab.settings
@@ -171,8 +171,13 @@ def _check_quota(call: LabCall, location: str) -> None:
         )
 
 
-def _requested_identities(body: dict[str, Any]) -> list[str]:
-    return list((body.get("identity") or {}).get("userAssignedIdentities") or ())
+def _require_assignable(call: LabCall, body: dict[str, Any], location: str) -> None:
+    """Raise a `LabFault` unless an HSM in `location` can get the identities of a request's body."""
+    identities = list((body.get("identity") or {}).get("userAssignedIdentities") or ())
+    rights.require_assignable(call, identities)
+    outage.require_assignable(call, identities)
+    for identity in identities:
+        require_within_isolation_scope(call, identity, location)
 
 
 def _update(call: LabCall, document: dict[str, Any], body: dict[str, Any]) -> Response:
@@ -182,7 +187,7 @@ def _update(call: LabCall, document: dict[str, Any], body: dict[str, Any]) -> Re
     a 403 if the caller may not assign the identities, and a 400 for an invalid change. While
     another operation runs, nothing changes: the result is a 409 or that operation's 202.
     """
-    rights.require_assignable(call, _requested_identities(body))
+    _require_assignable(call, body, document["resource"]["location"])
     if document["state"] != "Succeeded":
         return _respond_while_busy(call, document)
     _check_purge_protection(call, document["resource"], body)

@@ -5,15 +5,18 @@ That is resource groups, user-assigned identities, regions and resource provider
 
 from __future__ import annotations
 
+import uuid
 from typing import Any, Final
 
 from drengine.lab.arm import scope, vaults
 from drengine.lab.azure_regions import HSM_REGIONS, NAMED_REGIONS, REGIONS, Region, region_key
+from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, LabCall, arm_routes, resource
 from drengine.lab.spec import DISABLED, LEGACY, MAIN, RESTRICTED
 
 IDENTITY: Final = "arm.identity"
+_ISOLATION_SCOPE_SINCE: Final = "2024-11-30"
 _QUOTAS: Final = {LEGACY: "AAD_2015-09-01", RESTRICTED: "DreamSpark_2015-02-01"}
 
 REGISTRATION: Final = "arm.provider"
@@ -135,9 +138,11 @@ def _list_resources(call: LabCall) -> Response:
     return json_response(200, {"value": resources})
 
 
-def identity_document(identity: dict[str, Any]) -> dict[str, Any]:
-    """Return a user-assigned identity as Resource Manager shows it."""
+def _render_identity(call: LabCall, identity: dict[str, Any]) -> dict[str, Any]:
+    """Return a user-assigned identity as the request's API version shows it."""
     properties = {part: identity[part] for part in ("tenantId", "principalId", "clientId")}
+    if call.request.query.get("api-version", "") >= _ISOLATION_SCOPE_SINCE:
+        properties["isolationScope"] = identity.get("isolationScope", "None")
     return resource(identity["id"], location=identity["location"], tags={}, properties=properties)
 
 
@@ -146,12 +151,51 @@ def _get_identity(call: LabCall) -> Response:
         404, "ResourceNotFound", f"The identity '{call.match['name']}' was not found."
     )
     identity = call.tx.require(IDENTITY, call.request.path.lower(), missing)
-    return json_response(200, identity_document(identity))
+    return json_response(200, _render_identity(call, identity))
+
+
+def _put_identity(call: LabCall) -> Response:
+    """Create a user-assigned identity, or change its isolation scope."""
+    body = call.request.json_object()
+    location = region_key(str(body.get("location") or ""))
+    if not location:
+        raise LabFault(400, "LocationRequired", "The location property is required.")
+    require_up(call.tx, location)
+    existing = call.tx.get(IDENTITY, call.request.path.lower())
+    identity = existing or {
+        "id": call.resource_id("Microsoft.ManagedIdentity/userAssignedIdentities"),
+        "name": call.match["name"],
+        "location": location,
+        "tenantId": call.lab.tenant,
+        "principalId": str(uuid.uuid4()),
+        "clientId": str(uuid.uuid4()),
+    }
+    identity["isolationScope"] = (body.get("properties") or {}).get("isolationScope") or "None"
+    call.tx.put(IDENTITY, call.request.path.lower(), identity)
+    call.effect, call.target = "arm.identity.put", identity["name"]
+    return json_response(200 if existing else 201, _render_identity(call, identity))
+
+
+def require_within_isolation_scope(call: LabCall, identity_id: str, location: str) -> None:
+    """Raise a 400 if an identity is restricted to its own region, and `location` is another.
+
+    The refusal is documented; its code and text are the lab's own.
+    """
+    identity = call.tx.get(IDENTITY, identity_id.lower()) or {}
+    if identity.get("isolationScope") == "Regional" and identity["location"] != location:
+        raise LabFault(
+            400,
+            "FailedIdentityOperation",
+            f"The identity '{identity_id}' has the isolation scope Regional. It can be assigned "
+            f"only to resources in '{identity['location']}'.",
+        )
 
 
 def _list_identities(call: LabCall) -> Response:
     prefix = call.request.path.lower().partition("/providers/")[0] + "/"
-    identities = [identity_document(identity) for _, identity in call.tx.find(IDENTITY, prefix)]
+    identities = [
+        _render_identity(call, identity) for _, identity in call.tx.find(IDENTITY, prefix)
+    ]
     return json_response(200, {"value": identities})
 
 
@@ -282,6 +326,7 @@ ROUTES: Final = arm_routes(
     ("GET", SUBSCRIPTION + _IDENTITIES, _list_identities),
     ("GET", GROUP + _IDENTITIES, _list_identities),
     ("GET", GROUP + _IDENTITIES + "/(?P<name>[^/]+)", _get_identity),
+    ("PUT", GROUP + _IDENTITIES + "/(?P<name>[^/]+)", _put_identity),
 )
 
 

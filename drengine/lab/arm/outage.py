@@ -1,0 +1,123 @@
+"""How Resource Manager responds while a region is down.
+
+It sends a request about a resource to that resource's region, and builds a list by asking each
+region that has such a resource (Microsoft's contract for resource providers). So the resources of
+a lost region can be neither read nor changed, and a list fails or lacks them. That includes an HSM
+whose primary region is lost, although its second region still serves the keys.
+
+What Resource Manager or a global provider keeps is still available: resource groups, locks, role
+assignments, the activity log and Resource Graph.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from drengine.lab.arm import scope
+from drengine.lab.hsm import network, regions
+from drengine.lab.hsm.vault_access import VAULT
+from drengine.lab.http_messages import LabFault, Response, Unreachable
+from drengine.lab.service import GROUP, LabCall
+from drengine.lab.store import Tx
+
+_REGIONAL_KINDS: Final = (
+    *("arm.hsm", "arm.identity", "arm.storage", "arm.disk-set"),
+    *("arm.mi", "arm.sql-server", VAULT, network.RESOURCE),
+)
+"""The kinds of document that have a location, and a resource id in lower case as their key."""
+_RESOURCE: Final = re.compile(GROUP + "/providers/[^/]+/[^/]+/[^/]+", re.IGNORECASE)
+_LOCATION: Final = re.compile("/providers/[^/]+/locations/(?P<region>[^/]+)/", re.IGNORECASE)
+_IN_GROUP: Final = re.compile(GROUP + "/.*", re.IGNORECASE)
+_LIST: Final = re.compile(
+    "/subscriptions/[^/]+(/resourceGroups/[^/]+)?/providers/[^/]+/(?P<type>[^/]+)", re.IGNORECASE
+)
+_GLOBAL_PROVIDER: Final = re.compile(
+    r"/providers/Microsoft\.(Authorization|Insights)/", re.IGNORECASE
+)
+_CHANGES: Final = frozenset({"PUT", "PATCH", "DELETE"})
+
+
+def require_available(call: LabCall) -> None:
+    """Raise an error if a request needs a lost region: its resource's, or its resource group's."""
+    if not call.tx.count(regions.OUTAGE) or call.lab.settings.lost_region_reads == "answer":
+        return
+    if _is_lost(call.tx, call.request.path):
+        _hang_if_set(call)
+        regions.require_up(call.tx, _find_region(call.tx, call.request.path))
+    if call.request.method in _CHANGES and call.lab.settings.lost_region_groups == "read-only":
+        regions.require_up(call.tx, _find_group_region(call.tx, call.request.path))
+
+
+def require_assignable(call: LabCall, identities: Iterable[str]) -> None:
+    """Raise a 503 if one of the identities is in a lost region and the settings refuse it."""
+    if call.lab.settings.lost_region_identities == "unassignable":
+        for identity in identities:
+            regions.require_up(call.tx, _find_region(call.tx, identity))
+
+
+def filter_list(call: LabCall, response: Response) -> Response:
+    """Return a list without the resources of lost regions, or raise the error of a failed list.
+
+    The setting `lost_region_lists` decides. Any other response is returned unchanged.
+    """
+    match = _LIST.fullmatch(call.request.path)
+    if call.request.method != "GET" or match is None or not call.tx.count(regions.OUTAGE):
+        return response
+    if (
+        _GLOBAL_PROVIDER.search(call.request.path)
+        or call.lab.settings.lost_region_reads == "answer"
+    ):
+        return response
+    body = json.loads(response.body)
+    available = [entry for entry in body["value"] if not _is_lost(call.tx, entry["id"])]
+    if call.lab.settings.lost_region_lists == "omit":
+        return replace(response, body=json.dumps({**body, "value": available}).encode())
+    # Resource Manager doesn't track deleted HSMs and vaults, so it asks every region for them.
+    asks_every_region = match["type"].lower().startswith("deleted")
+    if asks_every_region or len(available) < len(body["value"]):
+        _hang_if_set(call)
+        raise LabFault(
+            502, "ProviderError", "A regional endpoint of the resource provider did not respond."
+        )
+    return response
+
+
+def _hang_if_set(call: LabCall) -> None:
+    """Leave a read without a response, if the settings say so."""
+    settings = call.lab.settings
+    if call.request.method == "GET" and settings.lost_region_reads == "hang":
+        raise Unreachable(after_seconds=settings.lost_region_hang)
+
+
+def _is_lost(tx: Tx, path: str) -> bool:
+    return regions.is_down(tx, _find_region(tx, path))
+
+
+def _find_region(tx: Tx, path: str) -> str:
+    """Return the region that serves a path or resource id; empty if no single region does."""
+    if _GLOBAL_PROVIDER.search(path):
+        return ""
+    location = _LOCATION.search(path)
+    if location is not None:
+        return location["region"]
+    resource = _RESOURCE.match(path)
+    if resource is None:
+        return ""
+    for kind in _REGIONAL_KINDS:
+        document = tx.get(kind, resource[0].lower())
+        if document is not None:
+            return str(document.get("resource", document).get("location") or "")
+    return ""
+
+
+def _find_group_region(tx: Tx, path: str) -> str:
+    """Return the region of the resource group that contains a path; empty if there is none."""
+    match = _IN_GROUP.fullmatch(path)
+    if match is None:
+        return ""
+    group = tx.get(scope.GROUP, scope.group_key(tx, match["subscription"], match["group"]))
+    return str(group["location"]) if group else ""
