@@ -101,3 +101,17 @@ class StoppedInstance(TypedDict):
     name: str
     location: str
     state: str
+
+
+class PlannedFailover(PlannedGroup):
+    """A group of the plan that fails over.
+
+    Attributes:
+        to: the region whose instance becomes the primary.
+        data_loss: whether the failover is forced, so that unreplicated writes are lost.
+        in_sync: whether both instances were in sync. Absent in a failback.
+    """
+
+    to: str
+    data_loss: bool
+    in_sync: NotRequired[bool]

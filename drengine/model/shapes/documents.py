@@ -1,0 +1,106 @@
+"""Declare what a plan reads from files: security domain, custodians, inventory, Terraform state."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+from drengine.model.inventory import SecurityDomainEntry
+
+
+class FileInput(TypedDict):
+    """The value of an input of type `file` or `document`."""
+
+    path: str
+    sha256: str
+    size: int
+
+
+class DomainDescription(TypedDict):
+    """What a security domain says of itself, without being decrypted.
+
+    Attributes:
+        required: the quorum.
+        custodians: the thumbprints of their certificates.
+    """
+
+    sha256: str
+    required: int
+    custodians: list[str]
+
+
+class CustodianCertificate(TypedDict):
+    """The subject and SHA-256 thumbprint of a custodian's certificate."""
+
+    subject: str
+    x5t_256: str
+
+
+class NewCustodians(TypedDict):
+    """The custodians of a new security domain.
+
+    Attributes:
+        required: the quorum.
+    """
+
+    required: int
+    custodians: list[CustodianCertificate]
+
+
+class InventorySummary(TypedDict):
+    """A summary of an inventory file.
+
+    Attributes:
+        keys: the number of key versions.
+        location: the region of its HSM.
+        consumers: the names of the consumers other than managed instances.
+        consumer_types: the name and the resource type of each of these.
+    """
+
+    taken_at: str
+    keys: int
+    security_domain: SecurityDomainEntry | None
+    location: NotRequired[str]
+    consumers: NotRequired[list[str]]
+    consumer_types: NotRequired[list[list[str]]]
+
+
+class TerraformResource(TypedDict):
+    """A resource in a Terraform state that may belong to the HSMs.
+
+    Attributes:
+        address: as `terraform state rm` takes it, with modules and index.
+        grant: for a role assignment, `PRINCIPAL/ROLE` as GUIDs in lower case; otherwise empty.
+    """
+
+    address: str
+    type: str
+    id: str
+    grant: NotRequired[str]
+
+
+class SqlServerInstance(TypedDict):
+    """A SQL Server instance that gets its keys from an HSM through an EKM provider.
+
+    Attributes:
+        name: the name of its child run.
+        instance: its name in SQL Server.
+        kind: `standalone`, `failover-cluster`, `secondary` or `primary`.
+    """
+
+    name: str
+    instance: str
+    kind: str
+    credentials: list[str]
+    keys: list[str]
+
+
+class SqlServerInstances(TypedDict):
+    """The SQL Server instances of a list, in the order of their switch.
+
+    Attributes:
+        first: the secondary replicas.
+        then: all others.
+    """
+
+    first: list[SqlServerInstance]
+    then: list[SqlServerInstance]

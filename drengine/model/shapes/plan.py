@@ -1,0 +1,74 @@
+"""Give the frozen results of a plan's discoveries their types."""
+
+from __future__ import annotations
+
+from typing import TypedDict, cast
+
+from drengine.model.canonical import JsonObject
+from drengine.model.shapes.backup import PlannedBackup, PlannedLineage
+from drengine.model.shapes.consumers import PlannedConsumers
+from drengine.model.shapes.documents import (
+    DomainDescription,
+    InventorySummary,
+    NewCustodians,
+    SqlServerInstances,
+    TerraformResource,
+)
+from drengine.model.shapes.groups import PlannedGroup, StoppedInstance
+from drengine.model.shapes.network import PlannedNetwork
+from drengine.model.shapes.placement import (
+    AbandonedHsm,
+    LikeSource,
+    OriginalHsm,
+    PlannedUndelete,
+    PolicyDemands,
+)
+from drengine.model.shapes.recovery import FollowedRecovery, PlannedChanges
+from drengine.model.shapes.regions import RegionLoss, SecondRegion
+from drengine.model.shapes.reseed import PlannedReseed
+from drengine.model.shapes.retiring import PlannedRetirement
+from drengine.model.shapes.standby import OldStandby, PlannedStandby
+from drengine.model.shapes.vaults import PlannedVaultPair
+
+
+class Discovered(TypedDict, total=False):
+    """The results of a runbook's discoveries, by their standard names (`KNOWN_DISCOVERIES`).
+
+    The result of a discovery whose `when` was false is None. So index only a discovery that the
+    reader always needs, which the planner then checks, and read any other with `get`.
+    """
+
+    abandoned: AbandonedHsm
+    backup: PlannedBackup
+    changes: PlannedChanges
+    consumers: PlannedConsumers
+    deleted: PlannedUndelete
+    domain: DomainDescription
+    groups: list[PlannedGroup]
+    known: InventorySummary
+    like: LikeSource
+    lineage: PlannedLineage
+    lost: RegionLoss
+    network: PlannedNetwork
+    new_custodians: NewCustodians
+    old_standby: OldStandby
+    original: OriginalHsm
+    pair: PlannedVaultPair
+    policy: PolicyDemands
+    recovery: FollowedRecovery
+    reseed: PlannedReseed
+    retiring: PlannedRetirement
+    second_region: SecondRegion
+    sqlservers: SqlServerInstances
+    standby: PlannedStandby
+    stopped: list[StoppedInstance]
+    terraform: list[TerraformResource]
+
+
+def as_discovered(results: JsonObject) -> Discovered:
+    """Return the results of a plan's discoveries with their types. Nothing is checked or copied.
+
+    A runbook may use a standard name for another source if none of its steps reads that name. Code
+    outside a step must allow for that.
+    """
+    return cast("Discovered", results)
