@@ -742,13 +742,20 @@ discovery:
     source: inventory.inspect
     when: "${inputs.inventory != null}"
     with: {file: "${inputs.inventory}", hsm: "${inputs.source_hsm}"}
+  declared:  # the regions that are lost with what is written off
+    source: region.declared
+    with:
+      hsm: "${inputs.source_hsm}"
+      written_off: "${inputs.written_off}"
+      written_off_instances: "${inputs.written_off_instances}"
+      inventory: "${inputs.inventory}"
   backup:  # the backup folder to restore
     source: backup.resolve
     with:
       source_hsm: "${inputs.source_hsm}"
       container_url: "${inputs.container_url}"
       target_container_url: "${inputs.target_container_url}"
-      region_lost_with: "${inputs.written_off}"
+      declared: "${plan.declared}"
       folder: "${inputs.backup}"
       storage_sas: "${inputs.storage_sas}"
       inventory: "${inputs.inventory}"
@@ -776,7 +783,7 @@ discovery:
       target: "${inputs.target_hsm}"
       location: "${inputs.location}"
       inventory: "${inputs.inventory}"
-      region_lost_with: "${inputs.written_off}"
+      declared: "${plan.declared}"
       written_off: "${inputs.written_off_instances}"
   lineage:  # the HSMs that the source replaced
     source: hsm.lineage
@@ -792,7 +799,7 @@ discovery:
       only_from: "${inputs.operator_addresses}"
       allow_all_networks: "${inputs.allow_all_networks}"
       written_off: "${inputs.written_off}"
-      written_off_instances: "${inputs.written_off_instances}"
+      declared: "${plan.declared}"
   like:  # the source's settings that the new HSM gets
     source: hsm.like_source
     with: {inventory: "${inputs.inventory}", identity: "${inputs.storage_identity}"}

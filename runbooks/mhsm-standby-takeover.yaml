@@ -87,6 +87,13 @@ discovery:
   standby:
     source: hsm.standby
     with: {hsm: "${inputs.standby_hsm}", source_hsm: "${inputs.source_hsm}", inventory: "${inputs.inventory}"}
+  declared:
+    source: region.declared
+    with:
+      hsm: "${inputs.source_hsm}"
+      written_off: "${inputs.written_off}"
+      written_off_instances: "${inputs.written_off_instances}"
+      inventory: "${inputs.inventory}"
   network:
     source: hsm.network
     with:
@@ -94,7 +101,7 @@ discovery:
       resource_group: "${inputs.resource_group}"
       inventory: "${inputs.inventory}"
       written_off: "${inputs.written_off}"
-      written_off_instances: "${inputs.written_off_instances}"
+      declared: "${plan.declared}"
   groups:
     source: sqlmi.groups
     with:
@@ -116,7 +123,7 @@ discovery:
       target: "${inputs.standby_hsm}"
       inventory: "${inputs.inventory}"
       first: "${inputs.first}"
-      region_lost_with: "${inputs.written_off}"
+      declared: "${plan.declared}"
       written_off: "${inputs.written_off_instances}"
   lineage:
     source: hsm.lineage

@@ -37,6 +37,7 @@ from drengine.actions.lookup.storage import (
     uses_delegated_sas,
     with_writable_container,
 )
+from drengine.actions.regions.declared_loss import read_declared_loss
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.errors import AzureError, InputError, InputFileError
 from drengine.model.backup_folders import (
@@ -49,7 +50,7 @@ from drengine.model.backup_folders import (
     secondary_url,
 )
 from drengine.model.catalogue import Parameter
-from drengine.model.cloud import StorageTarget, find_named
+from drengine.model.cloud import StorageTarget
 from drengine.model.gather import gather
 from drengine.model.inventory import BackupEntry, Inventory
 from drengine.model.known_inputs import as_names
@@ -174,7 +175,13 @@ async def _discover_unlisted_backup(
             f"there is no container {ctx.inputs['container_url']} ({refusal.message})",
             hint="Correct container_url, then plan again; nothing was sent.",
         ) from None
-    if not await only_hsm_reaches(ctx, refusal, await _lost_region(ctx, refusal)):
+    declared = await read_declared_loss(
+        ctx,
+        hsm=ctx.values["source_hsm"],
+        written_off=ctx.values.get("region_lost_with"),
+        instances=ctx.values.get("written_off"),
+    )
+    if not await only_hsm_reaches(ctx, refusal, declared["region"] or ""):
         url = str(ctx.inputs["container_url"])
         if refusal.transient and not refusal.hint and not is_secondary(url):
             refusal.hint = (
@@ -198,21 +205,6 @@ async def _discover_unlisted_backup(
     if inventory and not inventory.get("external_keys_known"):
         facts["external_keys"] = "not known"
     return facts
-
-
-async def _lost_region(ctx: StepContext, error: AzureError) -> str:
-    """Return the region that the plan declares lost, if `error` is transient; otherwise empty.
-
-    It is the region of the HSM in the parameter `region_lost_with`, and empty if Azure doesn't list
-    that HSM.
-    """
-    hsm_name = ctx.values.get("region_lost_with")
-    if not error.transient or not hsm_name:
-        return ""
-    with suppress(AzureError):
-        if hsm := find_named(await ctx.cloud.hsms.all(), str(hsm_name)):
-            return hsm.location
-    return ""
 
 
 async def _check_writable(ctx: StepContext) -> None:

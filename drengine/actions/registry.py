@@ -41,7 +41,7 @@ from drengine.actions.hsm import (
 )
 from drengine.actions.keys import backups, replace_key, retire_key, retiring
 from drengine.actions.lookup import storage
-from drengine.actions.regions import add_region, region_lost
+from drengine.actions.regions import add_region, declared_loss, region_lost
 from drengine.actions.sql import (
     databases,
     fail_over,
@@ -101,6 +101,7 @@ MODULES: Final = (
     retiring,
     retire_key,
     add_region,
+    declared_loss,
     region_lost,
     databases,
     fail_over,

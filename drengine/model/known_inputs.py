@@ -101,6 +101,7 @@ KNOWN_DISCOVERIES: Final[Mapping[str, str]] = {
     "sqlmi.groups": "groups",
     "sqlmi.stopped": "stopped",
     "sqlmi.reseed": "reseed",
+    "region.declared": "declared",
     "region.lost": "lost",
     "terraform.addresses": "terraform",
     "key.retiring": "retiring",

@@ -46,6 +46,7 @@ from drengine.actions.lookup.storage import (
     with_writable_container,
 )
 from drengine.actions.lookup.target import key_parts, refuse_if_superseded, run_holder_tag, was_sent
+from drengine.actions.regions.declared_loss import DECLARED
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject, digest
@@ -563,9 +564,10 @@ DISCOVERIES: Final = (
                 required=False,
                 type="string",
             ),
+            DECLARED,
             Parameter(
                 "region_lost_with",
-                "the HSM whose region is lost, if any",
+                "instead of declared: an HSM that was lost with its region",
                 required=False,
                 type="string",
             ),

@@ -17,6 +17,7 @@ from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
+from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
@@ -77,8 +78,7 @@ async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
         quick=approved_ids is None,
         skipped=as_names(ctx.values.get("written_off")),
     )
-    hsms = await ctx.cloud.hsms.all() if ctx.values.get("target") else ()
-    destination = _describe_target(ctx, hsms, inventory, search)
+    destination = await _describe_target(ctx)
     consumers = [*search.consumers, *await _already_on_target(ctx, destination, inventory, search)]
     switched, after_region, manual_switches = [], [], []
     for consumer in consumers:
@@ -150,42 +150,24 @@ class _SwitchTarget:
         return not self.keeps_name or lacks_hsm_in_region(consumer, self.regions)
 
 
-def _describe_target(
-    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
-) -> _SwitchTarget:
+async def _describe_target(ctx: StepContext) -> _SwitchTarget:
     """Return the target HSM's name and regions, and the lost region, from the parameters."""
     name = str(ctx.values.get("target") or "")
-    regions = regions_of(find_named(hsms, name))
+    regions = regions_of(find_named(await ctx.cloud.hsms.all(), name)) if name else set()
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
         regions = {region_key(str(ctx.values["location"]))}
+    declared = await read_declared_loss(
+        ctx,
+        hsm=ctx.values["hsm"],
+        written_off=ctx.values.get("region_lost_with"),
+        instances=ctx.values.get("written_off"),
+    )
     return _SwitchTarget(
         target=NamedHsm(name, ctx.where.hsm_suffix) if name else None,
         keeps_name=name.lower() == str(ctx.values["hsm"]).lower(),
         regions=regions,
-        lost_region=_find_lost_region(ctx, hsms, inventory, users),
+        lost_region=declared["region"] or region_key(str(ctx.values.get("lost_region") or "")),
     )
-
-
-def _find_lost_region(
-    ctx: StepContext, hsms: Sequence[HsmResource], inventory: Inventory, users: KeyUsers
-) -> str:
-    """Return the short name of the region whose consumers can't be switched; empty if none.
-
-    That is the region of the HSM in the parameter `region_lost_with`, unless the search found a
-    running instance there whose protector is on the searched HSM. Without that parameter, it is the
-    parameter `lost_region`.
-    """
-    lost_hsm_name = str(ctx.values.get("region_lost_with") or "")
-    if not lost_hsm_name:
-        return region_key(str(ctx.values.get("lost_region") or ""))
-    source = find_named(hsms, lost_hsm_name)
-    recorded_location = str((inventory.get("hsm") or {}).get("location") or "")
-    region = region_key(source.location if source else recorded_location)
-    # The search skips the instances declared lost. Any other one there shows that the region works.
-    instances = users.protected_by_hsm().instances
-    if any(region_key(running.instance.location) == region for running in instances):
-        return ""
-    return region
 
 
 def _ids_to_switch(ctx: StepContext) -> set[str] | None:
@@ -572,9 +554,10 @@ DISCOVERIES: Final = (
                 required=False,
                 type="string",
             ),
+            DECLARED,
             Parameter(
                 "region_lost_with",
-                "instead of lost_region: an HSM that was lost with its region",
+                "instead of declared: an HSM that was lost with its region",
                 required=False,
                 type="string",
             ),

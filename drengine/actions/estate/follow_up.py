@@ -105,8 +105,10 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     """Return the region that a recovery treated as lost; empty if there is none."""
     if region := given_object(recovery.plan, "lost").get("region"):
         return str(region)
-    # A rebuild or a takeover names no region. It declares its source HSM or some instances lost
-    # ("written off"), and the source's region then counts as lost.
+    if declared := given_object(recovery.plan, "declared"):
+        return str(declared["region"] or next(iter(declared["regions"]), ""))
+    # The plans of earlier releases lack `region.declared`. There, the source's region counts as
+    # lost if the source HSM or some instances were written off.
     inputs = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
     if source is None:

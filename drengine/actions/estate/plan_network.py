@@ -24,9 +24,9 @@ from drengine.actions.inventory.compare_endpoints import (
 )
 from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dns, read_endpoints
 from drengine.actions.inventory.refusals import find_target_locks
-from drengine.actions.key_use.instances import is_among
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.storage import try_read
+from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter
@@ -42,9 +42,8 @@ from drengine.model.endpoints import (
 )
 from drengine.model.gather import each
 from drengine.model.ids import group_id, group_of, region_key
-from drengine.model.inventory import HsmEntry, InstanceEntry, Inventory
+from drengine.model.inventory import HsmEntry, Inventory
 from drengine.model.keep_known import is_kept
-from drengine.model.known_inputs import as_names
 from drengine.model.resources import Next, join_commands
 
 _GROUP_NOT_FOUND: Final = "ResourceGroupNotFound"
@@ -103,12 +102,17 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
     if group := values.get("resource_group"):
         group_scope = group_id(ctx.where.subscription, group)
         hsm_id = f"{group_scope}/providers/Microsoft.KeyVault/managedHSMs/{name}"
-    lost_regions = _lost_regions(ctx, inventory)
+    declared = await read_declared_loss(
+        ctx,
+        hsm=source.get("name"),
+        written_off=values.get("written_off"),
+        instances=values.get("written_off_instances"),
+    )
     recorded = await _recorded_endpoints(ctx, inventory, source)
     equivalents = await _find_equivalents(ctx, recorded)
 
     async def plan_successor(old: Endpoint) -> _PlannedEndpoint:
-        if region_key(old.location) in lost_regions:
+        if region_key(old.location) in declared["regions"]:
             return _PlannedEndpoint(old.for_hsm(name), f"its region {old.location} is lost")
         if old.unread:
             return _PlannedEndpoint(old, old.unread)
@@ -361,25 +365,6 @@ async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
     return hsm_entry(listed) if listed else {}
 
 
-def _lost_regions(ctx: StepContext, inventory: Inventory) -> set[str]:
-    """Return the regions of the HSM and the instances that the parameters declare lost.
-
-    A region doesn't count if the inventory has another instance there that isn't declared lost.
-    """
-    names = as_names(ctx.values.get("written_off_instances"))
-    written_off: list[InstanceEntry | HsmEntry] = []
-    working_regions = set()
-    for instance in inventory.get("instances") or ():
-        if is_among(instance["id"], names):
-            written_off.append(instance)
-        else:
-            working_regions.add(region_key(str(instance.get("location"))))
-    if inventory and ctx.values.get("written_off"):
-        written_off.append(inventory["hsm"])
-    regions = {region_key(str(resource.get("location"))) for resource in written_off}
-    return regions - working_regions
-
-
 async def _check_dependencies(ctx: StepContext, endpoint: Endpoint) -> _PlannedEndpoint:
     """Plan an endpoint according to what is left of its subnet, DNS zones and resource group.
 
@@ -502,7 +487,10 @@ DISCOVERIES: Final = (
             _optional("only_from", "addresses that its firewall allows", type="string_list"),
             _optional("allow_all_networks", "true to create it public anyway", type="bool"),
             _optional("written_off", "name of the source, if it is lost but listed", type="string"),
-            _optional("written_off_instances", "instances that are lost", type="string_list"),
+            DECLARED,
+            _optional(
+                "written_off_instances", "instead of declared: lost instances", type="string_list"
+            ),
         ),
     ),
 )

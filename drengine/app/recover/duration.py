@@ -251,6 +251,7 @@ def _sample_plan(
     discoveries: dict[str, Any] = {
         "sqlmi.groups": [_SAMPLE_FAILOVER_GROUP if is_worst_case else _SAMPLE_GROUP],
         "consumers.of": {"switched": []},
+        "region.declared": {"region": None, "regions": []},
         "region.lost": _SAMPLE_LOST_REGION,
         "sqlmi.stopped": [],
         "hsm.policies": {"purge_protection": conditions.requires_protection},

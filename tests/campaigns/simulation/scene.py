@@ -245,6 +245,7 @@ def plan(
         "hsm.lineage": {},
         "hsm.network": {},
         "hsm.policies": {"purge_protection": False, "required_by": []},
+        "region.declared": {"region": None, "regions": []},
         "region.lost": lost_region(groups),
         "hsm.original": {
             "alive": True,

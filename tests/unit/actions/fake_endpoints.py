@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 from support.fake_reads import context, ours
 
@@ -14,6 +15,7 @@ from drengine.actions.registry import REGISTRY
 from drengine.errors import AzureError
 from drengine.model.cloud import Permission
 from drengine.model.endpoints import Endpoint
+from drengine.model.key_users import KeyUsers
 
 PUT_BACK = REGISTRY.actions["resources.put_back"]
 HUB = "/subscriptions/hub/resourceGroups/net/providers/Microsoft.Network"
@@ -99,7 +101,9 @@ def planned(azure: Azure, *recorded: Endpoint, hsm: str = "target", **inputs: An
     steps = [SimpleNamespace(action=PUT_BACK.spec.name)]
     ctx = context(azure, inventory=inventory, inputs=given, steps=steps)
     values = {"hsm": hsm, "only_from": given["operator_addresses"], **ctx.inputs}
-    network = asyncio.run(REGISTRY.discoverers["hsm.network"](replace(ctx, values=values)))
+    nothing_responds = AsyncMock(return_value=KeyUsers((), ()))
+    with patch("drengine.actions.regions.declared_loss.find_users", nothing_responds):
+        network = asyncio.run(REGISTRY.discoverers["hsm.network"](replace(ctx, values=values)))
     return replace(ctx, plan={"network": network}, values={"kind": "endpoints"})
 
 

@@ -54,6 +54,8 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
         ({"consumers": {"lost_region": WEST}}, {"written_off": "prod"}, WEST),
         ({"consumers": {"lost_region": None}}, {"written_off": "prod"}, ""),
         ({}, {}, ""),
+        ({"declared": {"region": WEST, "regions": [NORTH, WEST]}}, {"written_off": "prod"}, WEST),
+        ({"declared": {"region": None, "regions": []}}, {"written_off": "prod"}, ""),
     ],
 )
 def test_a_failover_names_its_lost_region_and_other_ways_imply_it(plan, written_off, expected):

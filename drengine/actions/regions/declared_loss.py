@@ -1,0 +1,112 @@
+"""Find which regions are lost, from the HSM and the instances that a person has declared lost.
+
+A region that doesn't respond is never lost for that reason alone.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, cast
+
+from drengine.actions.action import DiscoverySpec, StepContext
+from drengine.actions.key_use.instances import is_among
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.inventory import read_inventory
+from drengine.errors import AzureError
+from drengine.model.addresses import hsm_name
+from drengine.model.catalogue import Parameter
+from drengine.model.cloud import find_named
+from drengine.model.ids import region_key
+from drengine.model.inventory import Inventory
+from drengine.model.known_inputs import as_names
+from drengine.model.shapes.declared_loss import DeclaredLoss
+
+DECLARED: Final = Parameter(
+    "declared", "the lost regions, as `region.declared` found them", required=False, type="object"
+)
+"""The parameter by which another discovery receives the result."""
+
+
+async def discover_declared_loss(ctx: StepContext) -> DeclaredLoss:
+    """Return the regions of the HSM and of the instances that are written off (declared lost).
+
+    A region doesn't count if another instance there still responds, and uses a key of the HSM.
+    """
+    lost_hsm = hsm_name(str(ctx.values.get("written_off") or ""))
+    lost_instances = as_names(ctx.values.get("written_off_instances"))
+    if not lost_hsm and not lost_instances:
+        return {"region": None, "regions": []}
+    inventory_file = ctx.values.get("inventory")
+    inventory = read_inventory(ctx.objects, inventory_file) if inventory_file else {}
+    source = str(ctx.values.get("hsm") or (inventory.get("hsm") or {}).get("name") or lost_hsm)
+    users = await find_users(
+        ctx.cloud, ctx.where, source, inventory=inventory, quick=True, skipped=lost_instances
+    )
+
+    locations = {entry["id"]: entry.get("location") for entry in inventory.get("instances") or ()}
+    locations |= {instance.id: instance.location for instance in users.listed}
+    regions = {
+        region_key(str(location or ""))
+        for instance_id, location in locations.items()
+        if is_among(instance_id, lost_instances)
+    }
+    hsm_region = await _find_region(ctx, lost_hsm, inventory) if lost_hsm else ""
+    working_regions = {
+        region_key(running.instance.location) for running in users.protected_by_hsm().instances
+    }
+    lost_regions = {*regions, hsm_region} - working_regions - {""}
+    return {
+        "region": hsm_region if hsm_region in lost_regions else None,
+        "regions": sorted(lost_regions),
+    }
+
+
+async def _find_region(ctx: StepContext, name: str, inventory: Inventory) -> str:
+    """Return an HSM's primary region from the inventory, or else from Azure; empty if unknown."""
+    if location := (inventory.get("hsm") or {}).get("location"):
+        return region_key(location)
+    with suppress(AzureError):
+        if hsm := find_named(await ctx.cloud.hsms.all(), name):
+            return region_key(hsm.location)
+    return ""
+
+
+async def read_declared_loss(
+    ctx: StepContext, *, hsm: object, written_off: object, instances: object
+) -> DeclaredLoss:
+    """Return the parameter `declared` of a discovery.
+
+    A runbook that was written for an earlier release passes the declarations themselves: the
+    source `hsm`, the HSM that is `written_off`, and the lost `instances`. They are evaluated here.
+    """
+    if declared := ctx.values.get(DECLARED.name):
+        return cast("DeclaredLoss", declared)
+    values = {
+        "hsm": hsm,
+        "written_off": written_off,
+        "written_off_instances": instances,
+        "inventory": ctx.values.get("inventory"),
+    }
+    return await discover_declared_loss(replace(ctx, values=values))
+
+
+DISCOVERIES: Final = (
+    DiscoverySpec(
+        "region.declared",
+        discover_declared_loss,
+        (
+            Parameter("hsm", "the HSM whose keys are used", type="string"),
+            Parameter(
+                "written_off", "its name, if it is declared lost", required=False, type="string"
+            ),
+            Parameter(
+                "written_off_instances",
+                "instances that are declared lost",
+                required=False,
+                type="string_list",
+            ),
+            Parameter("inventory", "where they were", required=False, type="object"),
+        ),
+    ),
+)
