@@ -36,7 +36,7 @@ from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
 from drengine.azure.ports import Cloud
-from drengine.errors import GuardError, InternalError, StepFailed
+from drengine.errors import DrError, GuardError, InternalError, StepFailed
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import NO_NEEDS, ActionSpec, Needs, Parameter
@@ -222,6 +222,7 @@ class StepContext(RuleContext):
         commands: runs commands on this host.
         timeout_ms: how long the step may take.
         time_left_ms: returns what is left of an optional command's timeout; None for other steps.
+        is_retried: returns whether the engine would try the step again after this error.
         is_in_doubt: the engine is finding out whether the last request took effect.
         lost_why: why the outcome of the last request is not known.
         marked_evidence: SHA-256 of what a person submitted to show that the step was done.
@@ -244,6 +245,7 @@ class StepContext(RuleContext):
     commands: Commands = field(default_factory=NoCommands)
     timeout_ms: int = 3_600_000
     time_left_ms: Callable[[], int | None] = lambda: None
+    is_retried: Callable[[DrError], bool] = lambda _: True
     is_in_doubt: bool = False
     lost_why: str = ""
     past_run: Callable[[str], PastRun] = _refuse_past_run

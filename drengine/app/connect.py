@@ -11,10 +11,12 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, cast
 
 from drengine.actions.action import Objects
+from drengine.actions.hsm.tenant import login_hint
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.azure_session import open_azure_session
@@ -30,10 +32,18 @@ from drengine.azure.pace import pace
 from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.domain_file import read_input_file
 from drengine.engine.environment import Copied, Environment, Listener
-from drengine.errors import DrError, GuardError, InputFileError, LabMismatch, PlanStale
+from drengine.errors import (
+    DrError,
+    GuardError,
+    InputFileError,
+    LabMismatch,
+    NotAuthorized,
+    PlanStale,
+)
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, sha256_hex
 from drengine.model.findings import Findings
+from drengine.model.ids import is_same_id
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.secret import USER_DELEGATION
 from drengine.shell import command
@@ -228,7 +238,30 @@ async def signed_in(
         if sign_in.view:
             visible_cloud = cast("AzureCloud", sign_in.view(cloud))
             identity = replace(identity, principal=sign_in.plans_for or identity.principal)
-        yield SignedIn(visible_cloud, identity, await session.warnings())
+        warnings = await session.warnings()
+        try:
+            yield SignedIn(visible_cloud, identity, warnings)
+        except NotAuthorized as error:
+            await _explain_other_tenant(error, cloud, identity)
+            raise
+
+
+async def _explain_other_tenant(
+    error: NotAuthorized, cloud: AzureCloud, identity: CloudIdentity
+) -> None:
+    """Replace the hint of a refused token if the subscription belongs to another tenant.
+
+    With Azure Lighthouse, Resource Manager accepts such a token, but storage and HSMs don't.
+    """
+    if error.status != HTTPStatus.UNAUTHORIZED:
+        return
+    with suppress(DrError):  # the first error is reported even if it can't be explained
+        tenant = await cloud.subscription.tenant_of(identity.subscription)
+        if tenant and not is_same_id(tenant, identity.tenant):
+            error.hint = (
+                f"You are signed in to tenant {identity.tenant}, but the subscription belongs to"
+                f" tenant {tenant}. {login_hint(tenant)}"
+            )
 
 
 def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:

@@ -215,6 +215,12 @@ class Subscription(Protocol):
     async def geographies(self) -> Mapping[str, str]:
         """Return region short name -> geography, for the subscription's regions that have one."""
 
+    async def tenant_of(self, subscription: str) -> str:
+        """Return the id of the tenant that owns a subscription; empty if Azure doesn't return it.
+
+        With Azure Lighthouse, this differs from the tenant of the sign-in.
+        """
+
     async def principal_of(self, identity: str) -> str | None:
         """Return the object id of a user-assigned identity; None if it doesn't exist.
 

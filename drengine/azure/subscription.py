@@ -71,6 +71,12 @@ class ArmSubscription:
         path = f"{self._path}/providers/{_PROVIDER}"
         return parse_hsm_offer(await self._documents.get(what, path, _PROVIDERS_API))
 
+    async def tenant_of(self, subscription: str) -> str:
+        what = f"reading the subscription {subscription}"
+        path = f"/subscriptions/{quote(subscription)}"
+        doc = await self._documents.get(what, path, _RESOURCES_API)
+        return str(doc.get("tenantId") or "")
+
     async def geographies(self) -> Mapping[str, str]:
         what = "listing the regions of the subscription"
         path = f"{self._path}/locations"

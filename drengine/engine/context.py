@@ -16,7 +16,7 @@ from drengine.actions.cached_reads import CachedReads
 from drengine.engine.chain import Chain
 from drengine.engine.core.gates import RunStep, first_invalid_gate, guarding_gates
 from drengine.engine.core.optional_commands import time_allowed_ms
-from drengine.engine.core.retry import error_body, new_role_patience, waited_ms
+from drengine.engine.core.retry import error_body, is_retried, new_role_patience, waited_ms
 from drengine.engine.core.scope import expression_scope, why_not_sending
 from drengine.engine.environment import Environment
 from drengine.engine.rule_checks import check_rules, planned_actions, read_facts
@@ -154,6 +154,9 @@ class RunContext:
             commands=env.commands,
             timeout_ms=step.timeout_ms or _DEFAULT_TIMEOUT_MS,
             time_left_ms=lambda: self.time_left_ms().get(step_id),
+            is_retried=lambda error: is_retried(
+                step.retry, step_state, failure_body(self, step_id, error), env.clock.now_ms()
+            ),
             is_in_doubt=step_state.status is StepStatus.IN_DOUBT,
             lost_why=step_state.lost_why,
             marked_evidence=step_state.marked_evidence,

@@ -27,6 +27,7 @@ from drengine.engine.core.gates import first_invalid_gate, guarding_gates
 from drengine.engine.core.retry import (
     TRANSIENT_CODES,
     UNREACHABLE_MS,
+    backoff_ms,
     error_body,
     findings_hint,
     patience_field,
@@ -170,7 +171,11 @@ async def poll(active_run: RunContext, step_id: str) -> None:
             kind, body = _poll_record(active_run, step, step_state, status_after_failed_poll(error))
             timeout_ms = step.timeout_ms or action.spec.timeout_ms
             left_ms = timeout_ms - active_run.waited_ms(step_state.entered_ms)
-            body |= {"why": error.message, "unread_until": active_run.env.clock.now_ms() + left_ms}
+            now_ms = active_run.env.clock.now_ms()
+            body |= {"why": error.message, "unread_until": now_ms + left_ms}
+            if step.optional:
+                delay_ms = backoff_ms(step_state, active_run.waited_ms(step_state.entered_ms))
+                body["not_before"] = max(body["not_before"], now_ms + delay_ms)
         else:
             kind, body = _poll_record(active_run, step, step_state, status)
     record_step(active_run, kind, step_id, body, exchanges)
@@ -300,6 +305,8 @@ async def verify(active_run: RunContext, step_id: str) -> None:
             delay_ms = verification.again_ms  # an observation period is not shortened
         else:
             delay_ms = poll_delay_ms(age_ms, verification.again_ms)
+        if step.optional and "could_not_read" in evidence:
+            delay_ms = max(delay_ms, backoff_ms(step_state, age_ms))
         body["not_before"] = now_ms + delay_ms
         record_step(active_run, RecordType.VERIFY_MISSED, step_id, body, exchanges)
         return

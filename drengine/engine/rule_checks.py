@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from drengine.actions.action import Registry, StepContext
 from drengine.actions.cached_reads import CachedReads
+from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.permissions import access_findings, read_permission_findings
 from drengine.errors import DrError, ExpressionError
 from drengine.model.canonical import Json, plain
@@ -140,6 +141,10 @@ async def check_permissions(
     Parameters:
         ctx: a context that belongs to no step; its cloud and clock are used.
         load: returns a child's runbook by its name.
+
+    Raises:
+        GuardError: a step would give an HSM the wrong tenant. The plan could never run, because it
+            is bound to this sign-in.
     """
     steps = list(_planned_steps(runbook, part, ctx, load))
     specs = [registry.specs[step.action] for step in steps if step.kind is StepKind.ACTION]
@@ -149,12 +154,23 @@ async def check_permissions(
         plan=KnownValues(part.discovery),
         planned_actions=lambda: specs,
     )
-    about_reads, about_access = await gather(read_permission_findings(ctx), access_findings(ctx))
-    findings = (*about_reads, *about_access)
+    about_tenant, about_reads, about_access = await gather(
+        _check_tenant(ctx), read_permission_findings(ctx), access_findings(ctx)
+    )
+    findings = (*about_tenant, *about_reads, *about_access)
     # If a guard or gate has the rule, `evaluate_planned_guards` or the run reports its findings.
     if not any(_PERMISSIONS_RULE in rules for _, rules in _rules_by_step(steps)):
         findings = await _check_if_readable(registry, ctx, _PERMISSIONS_RULE) + findings
     return tuple(finding for finding in findings if finding.severity in _REPORTED_SEVERITIES)
+
+
+async def _check_tenant(ctx: StepContext) -> Findings:
+    """Check the tenant of the sign-in, if the plan creates or undeletes an HSM."""
+    if not any(spec.sets_tenant for spec in ctx.planned_actions()):
+        return ()
+    deleted_hsm = ctx.plan.get("deleted") or {}
+    group = deleted_hsm.get("resource_group") or ctx.inputs.get("resource_group") or ""
+    return await require_own_tenant(ctx, str(group))
 
 
 def _plan_scope(part: PlanPart, ctx: StepContext) -> dict[str, Json]:

@@ -230,6 +230,7 @@ class ActionSpec:
         recovers: whether a run with this action is a recovery, which must prove its result.
         restores_access: whether it restores consumers' access to their keys without proving it.
         creates: the inputs that name the HSMs that it creates.
+        sets_tenant: whether its request says to which tenant an HSM belongs.
         tags_target: whether it tags the target HSM as belonging to this run.
         irreversible: when and why it can't be undone. Such a step is a point of no return.
         permissions: the Azure permissions that it needs.
@@ -274,6 +275,7 @@ class ActionSpec:
     recovers: bool = False
     restores_access: bool = False
     creates: tuple[str, ...] = ()
+    sets_tenant: bool = False
     tags_target: bool = False
     irreversible: Irreversible | None = None
     permissions: Permissions = NO_PERMISSIONS

@@ -15,6 +15,7 @@ from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.inventory import HsmEntry
 from drengine.model.known_inputs import as_names
 from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
+from drengine.shell import command
 
 INSTEAD_OF_ADOPTING: Final = (
     "Plan without the input `adopt`, and with another target_hsm: the run then creates a new HSM."
@@ -128,9 +129,14 @@ def target_in_tenant(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks if the target is in another tenant than the sign-in. A missing target passes.
     target, rule, tenant = facts["target-hsm"], "tenant", ctx.where.tenant
     if not target["exists"] or target["tenant"].lower() == tenant.lower():
-        return (ok(rule, f"the tenant of the instances is {tenant}"),)
-    text = f"{target['name']} belongs to the tenant {target['tenant']}, the instances to {tenant}"
-    return (block(rule, text, "Plan with an HSM of the same tenant."),)
+        return (ok(rule, f"you are signed in to tenant {tenant}"),)
+    text = f"{target['name']} is in tenant {target['tenant']}, but you are signed in to {tenant}"
+    advice = command(
+        "Plan with an HSM in the tenant of the instances. If this one is, sign in there and plan"
+        " again: az login --tenant {}",
+        target["tenant"],
+    )
+    return (block(rule, text, advice),)
 
 
 def target_not_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -195,7 +201,7 @@ RULES: Final[tuple[Rule, ...]] = (
     ),
     rule_of(
         "tenant",
-        "The target belongs to the tenant of the instances",
+        "The target belongs to the tenant of the sign-in",
         ("target-hsm",),
         SQL_KEYS,
         target_in_tenant,

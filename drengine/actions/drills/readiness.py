@@ -7,8 +7,9 @@ end. A finding that would stop a recovery, or that stops databases now, has the 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -17,6 +18,7 @@ from drengine.actions import permissions
 from drengine.actions.action import (
     Absent,
     Action,
+    Present,
     ProbeResult,
     ReadAction,
     StepContext,
@@ -73,12 +75,16 @@ from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
 from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
-from drengine.model.times import DAY_MS, typed_ms, utc_seconds, utc_text
+from drengine.model.times import DAY_MS, MINUTE_MS, typed_ms, utc_seconds, utc_text
 from drengine.rules.catalogue import RULES
 from drengine.rules.consumers import switch_after_loss_warnings
 from drengine.rules.contract import Rule
 from drengine.shell import command
 
+_BLOCKED: Final = "blocked"
+"""The backup step's output: the HSM was busy with another backup or restore."""
+
+_TIMEOUT_MARGIN_MS: Final = 5 * MINUTE_MS
 _MOST_GAPS: Final = 50
 _FACTS: Final = {
     fact.name: fact
@@ -111,14 +117,37 @@ def _as_target(ctx: StepContext, resource_group: str = "") -> StepContext:
 def _is_finding(ctx: StepContext, error: DrError) -> bool:
     """Whether an error is reported as a finding instead of failing the step.
 
-    That applies to a permanent Azure error and to `Waiting` (as for an expired SAS), unless the
-    step has the parameter `required`.
+    That applies to a permanent Azure error, to a transient one that has no retry left, and to
+    `Waiting` (as for an expired SAS), unless the step has the parameter `required`.
     """
     if ctx.values.get("required"):
         return False
     if isinstance(error, Waiting):
         return True
-    return isinstance(error, AzureError) and not error.transient
+    if not isinstance(error, AzureError):
+        return False
+    return not error.transient or not ctx.is_retried(error)
+
+
+async def _poll_job(
+    ctx: StepContext, spec: ActionSpec, poll: Awaitable[OperationStatus]
+) -> OperationStatus:
+    """Await a job's poll, and treat a failure as the job's end. So is a job that takes too long.
+
+    Otherwise the step would time out, and the run would stop before it has checked anything else.
+    """
+    limit_ms = spec.timeout_ms - _TIMEOUT_MARGIN_MS
+    is_overdue = ctx.intent_at_ms is not None and ctx.now_ms - ctx.intent_at_ms >= limit_ms
+    try:
+        status = await poll
+    except AzureError as error:
+        if not is_overdue:
+            raise
+        status = OperationStatus(OperationState.FAILED, f"its job can't be read: {error.message}")
+    if is_overdue and status.state is OperationState.RUNNING:
+        detail = f"its job has not finished after {limit_ms // MINUTE_MS} minutes"
+        status = OperationStatus(OperationState.FAILED, detail, error_code="Timeout")
+    return treat_failure_as_ended(status)
 
 
 def treat_failure_as_ended(status: OperationStatus) -> OperationStatus:
@@ -142,22 +171,30 @@ class BackUpSource(BackupTarget):
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
         """Poll the recorded job, then look for a folder that is newer than the request."""
-        return await super().probe(_as_target(ctx))
+        try:
+            return await super().probe(_as_target(ctx))
+        except AzureError as error:
+            if not error.transient or not _is_finding(ctx, error):
+                raise
+            return Present({"problem": error.message}, "the result can't be read")
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
-        """Start the backup job. Unless `required`, a permanent error is returned as `problem`."""
+        """Start the backup job. Unless `required`, a final error is returned as `problem`."""
         try:
             place = await place_of(with_writable_container(ctx), BACKUP_RIGHTS)
             return await ctx.cloud.hsm(ctx.source.uri).start_backup(place)
         except DrError as error:
             if not _is_finding(ctx, error):
                 raise
+            if isinstance(error, AzureError) and error.status == HTTPStatus.CONFLICT:
+                return {"problem": error.message, _BLOCKED: True}
             return {"problem": error.message}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
         """Poll the job. Unless `required`, a failure is reported as success with an error code."""
-        status = await super().poll(ctx, operation)
-        return status if ctx.values.get("required") else treat_failure_as_ended(status)
+        if ctx.values.get("required"):
+            return await super().poll(ctx, operation)
+        return await _poll_job(ctx, self.spec, super().poll(ctx, operation))
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         """Return the folder's name from the job's response, or the problem if the job failed."""
@@ -171,15 +208,20 @@ class BackUpSource(BackupTarget):
                 return await super().verify(_as_target(ctx))
             last_backup = await _describe_last_backup(ctx)
         except DrError as error:
-            if not _is_finding(ctx, error):
+            if not problem and not _is_finding(ctx, error):
                 raise
-            problem = problem or error.message
+            if isinstance(error, JournalError):
+                raise
+            problem = problem or f"its new folder can't be read: {error.message}"
             last_backup = f"whether there is another: {error.message}"
         text = f"{ctx.source.name} could not be backed up: {problem}; {last_backup}"
-        advice = (
-            "Correct what the other findings say of the storage. Where its container is full, make"
-            f" room or plan with another; then: {self.manual(ctx)}"
-        )
+        remedy = "Correct what the other findings say about the storage, and check that it has room"
+        if ctx.outputs[ctx.step].get(_BLOCKED):
+            remedy = (
+                "An HSM runs only one backup or restore at a time. Find out who started the other"
+                " one, and open a support request if it doesn't end"
+            )
+        advice = f"{remedy}. Then: {self.manual(ctx)}"
         return Verified((_stopping_warning("backup", text, advice),), {"folder": "", "taken_ms": 0})
 
     def manual(self, ctx: StepContext) -> str:
@@ -222,7 +264,7 @@ class CheckBackup(Action):
             return {"problem": error.message}
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        return treat_failure_as_ended(await super().poll(ctx, operation))
+        return await _poll_job(ctx, self.spec, super().poll(ctx, operation))
 
     def outputs_of(self, status: OperationStatus) -> JsonObject:
         """Return why the backup could not be restored; empty if the check passed."""

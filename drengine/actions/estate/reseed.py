@@ -34,6 +34,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.stopped_instances import revalidate_instance_command
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import host_of
 from drengine.actions.permissions import check_permissions
 from drengine.actions.sql.fail_over import is_in_sync
@@ -71,7 +72,7 @@ from drengine.actions.sql.reseed_checks import (
     unmet_requirements,
     with_passed_test,
 )
-from drengine.errors import AzureError, GuardError
+from drengine.errors import AzureError, GuardError, StepFailed
 from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat
@@ -107,6 +108,11 @@ _ENDPOINT_PATIENCE_SECONDS: Final = 30 * 60
 _HEALING_POLL_MS: Final = 300_000
 _HEALING_TIMEOUT_MS: Final = 3 * 3_600_000
 _SEEDING_MS: Final = 14 * 86_400_000
+_SEEDING_START_MS: Final = 3_600_000
+_PORTS_ADVICE: Final = (
+    "Check that the network security groups, firewalls and routes between the two instances allow"
+    " TCP ports 5022 and 11000-11999, in both directions."
+)
 _NEEDS_KEY: Final = "CannotDropDatabaseAKVError"
 _HAS_LOST_COPIES: Final = "ManagedInstanceContainsInaccessibleDatabases"
 _NEEDS_PURGE_PROTECTION: Final = "SecurityInvalidAzureKeyVaultRecoveryLevel"
@@ -711,6 +717,12 @@ async def _listener_advice(ctx: StepContext) -> str:
     return f"First, {listener.task}. Remove the cause, then: {resume}"
 
 
+def _has_seeding_begun(pair: Pair, pair_state: PairState) -> bool:
+    """Return whether the secondary has a database, or the group is more than merely pending."""
+    states = {group.state.upper() for group in pair_state.groups if pair.is_group(group)}
+    return bool(pair_state.replicas) or not states.isdisjoint(("SEEDING", "CATCH_UP"))
+
+
 def _warn_healed_without_group(pair: Pair) -> Finding:
     text = f"the copies on {short_name(pair.secondary)} have healed, but {pair.group} is gone"
     advice = "A new group needs an empty secondary, and this runbook drops no online database."
@@ -769,11 +781,30 @@ class CreateGroup(Action):
             raise
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Follow the operation. If it fails, say first how applications can connect."""
+        """Follow the operation. If it fails, say first how applications can connect.
+
+        Raises:
+            StepFailed: the seeding hasn't begun in time. The operation is left running, and a
+                resumed run waits for it again.
+        """
         status = await super().poll(ctx, operation)
         if status.state is OperationState.FAILED:
             return replace(status, detail=f"{status.detail} {await _listener_advice(ctx)}")
+        if status.state is OperationState.RUNNING and await self._is_seeding_late(ctx):
+            raise StepFailed(
+                f"the seeding of {_pair(ctx).group} hasn't begun after an hour, although Azure is"
+                " still creating the group",
+                hint=f"{_PORTS_ADVICE} {await _listener_advice(ctx)}",
+            )
         return status
+
+    async def _is_seeding_late(self, ctx: StepContext) -> bool:
+        """Return whether the step has polled for an hour, and Azure shows no sign of seeding."""
+        step = ctx.by_action.get(self.spec.name)
+        if step is None or ctx.now_ms - step.entered_ms < _SEEDING_START_MS:
+            return False
+        pair_state, _ = await try_read(read_pair(ctx, _pair(ctx)))
+        return pair_state is not None and not _has_seeding_begun(_pair(ctx), pair_state)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Wait until the group exists, and then clear the manual task for its listener.
@@ -804,7 +835,8 @@ class ProveSeeded(ReadAction):
     async def verify(self, ctx: StepContext) -> Verified:
         """Block until the seeding is complete, for up to 14 days while Azure shows it in progress.
 
-        If the secondary's databases are online again but the group is gone, only warn.
+        A seeding that doesn't begin gets an hour. If the secondary's databases are online again but
+        the group is gone, only warn.
         """
         pair = _pair(ctx)
         pair_state = await read_pair(ctx, pair)
@@ -833,7 +865,12 @@ class ProveSeeded(ReadAction):
             text += f"; not online yet: {format_names(not_online)}"
         is_copying = any(copy.status == "Creating" for copy in pair_state.replicas.values())
         settle_ms = _SEEDING_MS if is_copying or any(map(is_seeding, views)) else None
-        finding = block(_RULE, text, list_command(pair.secondary))
+        advice = list_command(pair.secondary)
+        if views and not _has_seeding_begun(pair, pair_state):
+            settle_ms = _SEEDING_START_MS
+            text = f"the seeding hasn't begun: {text}"
+            advice = _PORTS_ADVICE + command(" Then: drengine resume {}", ctx.root)
+        finding = block(_RULE, text, advice)
         return Verified((finding,), again_ms=300_000, settle_ms=settle_ms)
 
     def manual(self, ctx: StepContext) -> str:

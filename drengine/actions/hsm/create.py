@@ -18,6 +18,7 @@ from drengine.actions.action import (
     Verified,
     probe_recorded_operation,
 )
+from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.key_use.key_users import instances_path, users_of
 from drengine.actions.lookup.find_hsm import find_recorded_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
@@ -203,6 +204,15 @@ class CreateHsm(Action):
                 f"it is {hsm.provisioning_state}"
             )
         return Present(hsm_outputs(hsm), "it exists with this run's tag")
+
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Check the tenant that the request will name.
+
+        Raises:
+            GuardError: the sign-in is in another tenant than the subscription.
+        """
+        await require_own_tenant(ctx, str(ctx.inputs["resource_group"]))
+        return {}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """PUT the resource.
@@ -497,6 +507,7 @@ CREATE = CreateHsm(
         longest_ms=1_260_000,
         recovers=True,
         creates=("target_hsm",),
+        sets_tenant=True,
         irreversible=Irreversible(
             "an HSM with purge protection can't be purged, and is billed until its retention ends",
             when="purge_protection",

@@ -24,6 +24,7 @@ from drengine.actions.action import (
     probe_recorded_operation,
 )
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
+from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
 from drengine.actions.lookup.find_hsm import find_hsm, find_listed_hsm, find_recorded_hsm
 from drengine.actions.lookup.storage import try_read
@@ -170,6 +171,16 @@ class RecoverDeleted(Action):
             return Undecidable(text, command("Once it can be read: drengine resume {}", ctx.root))
         return Undecidable(f"{ctx.target.name} {_NOT_FOUND}", _REBUILD_ADVICE)
 
+    async def before(self, ctx: StepContext) -> JsonObject:
+        """Check the tenant that the request will name.
+
+        Raises:
+            GuardError: the sign-in is in another tenant than the subscription.
+        """
+        planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
+        await require_own_tenant(ctx, str(planned.get("resource_group") or ""))
+        return {}
+
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """PUT the resource.
 
@@ -247,6 +258,7 @@ RECOVER_DELETED: Final = RecoverDeleted(
         longest_ms=241_000,
         may_be_delegated=True,
         recovers=True,
+        sets_tenant=True,
         needs=Needs(("target_hsm",)),
         reads=("hsm.deleted", "hsm.network", "inventory"),
         permissions=Permissions(

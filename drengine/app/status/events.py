@@ -82,6 +82,7 @@ _WORDS: Final[Mapping[R, tuple[str, str]]] = {
 
 
 _FAILS: Final = (R.STEP_FAILED, R.ANSWER_REFUSED, R.OPERATION_FAILED, R.UNDO_REFUSED)
+_ENDS_RETRIES: Final = (*_FAILS, R.STEP_SUCCEEDED, R.STEP_SKIPPED, R.PART_DONE, R.UNDO_DONE)
 _REPEATED: Final = (R.OPERATION_POLLED, R.VERIFY_MISSED, R.UNDO_POLLED)
 _POLLS: Final = (*_REPEATED, R.PROBE_BUSY)
 _WITH_NEWS: Final = (R.PROBE_BUSY, R.OPERATION_POLLED)
@@ -115,6 +116,13 @@ class Event(NamedTuple):
     next_poll: str = ""
 
 
+class _ShownError(NamedTuple):
+    """An error after which a step is retried, and when it was last shown."""
+
+    reason: str
+    at_ms: int
+
+
 class Events:
     """Turns the records of a run into events.
 
@@ -131,7 +139,7 @@ class Events:
         self._until_ms = until_ms
         self._shown_ms: dict[tuple[RunId, str], int] = {}
         self._last_reasons: dict[tuple[RunId, str], str] = {}
-        self._retrying: frozenset[tuple[RunId, str]] = frozenset()
+        self._retried_errors: dict[tuple[RunId, str], _ShownError] = {}
 
     def event(self, state: RunState, record: Record) -> Event | None:
         """Return the event for a record, or None if the record has nothing new for a person.
@@ -143,7 +151,7 @@ class Events:
         wording = _symbol_and_word(record)
         step = str(record.body.get("step") or " ".join(record.body.get("steps", ()))) or "run"
         outage = current_outage(state.steps[step]) if record.type in _FAILS else None
-        if wording is None or not self._is_new(record, step, is_retried=outage is not None):
+        if wording is None or not self._is_new(record, step, is_in_outage=outage is not None):
             return None
         symbol, word = wording
         if outage is not None:
@@ -167,32 +175,44 @@ class Events:
         text = f"{word}{elapsed}{_format_detail(state, record)}{next_poll}"
         return Event(record.at_ms, symbol, step_name(record.run, step), text, next_poll)
 
-    def _is_new(self, record: Record, step: str, *, is_retried: bool) -> bool:
+    def _is_new(self, record: Record, step: str, *, is_in_outage: bool) -> bool:
         """Return whether to show a record, and if so, remember its time and reason.
 
-        A poll or a retried error is shown only if its reason has changed, or the step has had no
-        event for `_SILENCE_MS`. The start of a retry is never shown.
+        A poll or a retried error is shown only if its reason has changed, or after `_SILENCE_MS`.
+        The start of a retry is never shown.
 
         Parameters:
-            is_retried: the record is a transient error, after which the step is tried again.
+            is_in_outage: the record is an error that the step retries for a limited time.
         """
         step_key = (record.run, step)
         last_shown_ms = self._shown_ms.setdefault(step_key, record.at_ms)
-        if record.type is R.STEP_BEGUN and step_key in self._retrying:
+        if record.type is R.STEP_BEGUN and step_key in self._retried_errors:
             return False  # a retry is not announced
-        if is_retried:
-            self._retrying |= {step_key}
-            reason = _CHANGING.sub("", str(record.body["error"]["message"]))
-        else:
-            self._retrying -= {step_key}
-            reason = ""
-            if record.type in _WITH_NEWS:
-                reason = _CHANGING.sub("", str(record.body.get("why", "")))
-        is_poll = is_retried or record.type in _POLLS
+        if is_in_outage or _is_counted_retry(record):
+            return self._is_new_error(record, step)
+        if record.type is R.RUN_OPENED:
+            self._retried_errors.clear()
+        elif record.type in _ENDS_RETRIES:
+            self._retried_errors.pop(step_key, None)
+        reason = ""
+        if record.type in _WITH_NEWS:
+            reason = _CHANGING.sub("", str(record.body.get("why", "")))
         has_new_reason = reason != "" and reason != self._last_reasons.get(step_key)
-        if is_poll and not has_new_reason and record.at_ms - last_shown_ms < _SILENCE_MS:
+        is_due = record.at_ms - last_shown_ms >= _SILENCE_MS
+        if record.type in _POLLS and not has_new_reason and not is_due:
             return False
         self._last_reasons[step_key] = reason
+        self._shown_ms[step_key] = record.at_ms
+        return True
+
+    def _is_new_error(self, record: Record, step: str) -> bool:
+        """Return whether to show a retried error, whatever else its attempts have recorded."""
+        step_key = (record.run, step)
+        reason = _CHANGING.sub("", str(record.body["error"]["message"]))
+        shown = self._retried_errors.get(step_key)
+        if shown and shown.reason == reason and record.at_ms - shown.at_ms < _SILENCE_MS:
+            return False
+        self._retried_errors[step_key] = _ShownError(reason, record.at_ms)
         self._shown_ms[step_key] = record.at_ms
         return True
 
@@ -204,6 +224,12 @@ class Events:
         remaining = spell_ms(until_ms - record.at_ms)
         until = clock_ms(until_ms - self._since_ms)
         return f"; it looks again, until {until} at most (for {remaining})"
+
+
+def _is_counted_retry(record: Record) -> bool:
+    """Return whether a record is a transient error that gets a limited number of attempts."""
+    error = record.body.get("error", {})
+    return record.type in _FAILS and bool(error.get("transient")) and "patience_ms" not in error
 
 
 def _symbol_and_word(record: Record) -> tuple[str, str] | None:

@@ -531,7 +531,7 @@ def _decide_awaiting_approval(
 
 def _decide_stuck(run: _RunSnapshot, step: Step, step_state: StepState) -> _StepDecision:
     """Retry a failed or refused step when that is due; skip an optional one with no retry left."""
-    retry_at_ms = next_attempt_ms(step.retry, step_state)
+    retry_at_ms = next_attempt_ms(step.retry, step_state, backs_off=step.optional)
     if retry_at_ms is None:
         if step.optional and run.may_begin and step_state.effect is not Effect.IN_FLIGHT:
             why = (step_state.error or {}).get("message", "it was refused")

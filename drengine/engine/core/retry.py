@@ -6,11 +6,12 @@ decided here and recorded.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.engine.core.overrides import missing_outputs
 from drengine.errors import AzureError, DrError, NotAuthorized
+from drengine.model.canonical import JsonObject
 from drengine.model.cloud import OperationState, OperationStatus, is_by_policy
 from drengine.model.findings import Findings
 from drengine.model.ids import RunId, root_of
@@ -26,6 +27,10 @@ _SHORTEST_WAIT_MS: Final = 2_000
 _USUAL_WAIT_MS: Final = 10_000
 _AGE_DIVISOR: Final = 50
 """The end of an operation is noticed late by at most 2 % of its duration."""
+
+_LONGEST_BACKOFF_MS: Final = 60_000
+_RECORDING_MARGIN_MS: Final = 30_000
+"""A failure is recorded a little after it occurred, and an outage's time limit may end between."""
 
 _FORBIDDEN: Final = 403
 _REQUEST_TIMEOUT: Final = 408
@@ -83,12 +88,37 @@ def quiet_until_ms(step: StepState, quiet_ms: int) -> int:
     return step.quiet_from_ms + quiet_ms
 
 
-def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
+def backoff_ms(step: StepState, age_ms: int = 0) -> int:
+    """Return how long an optional step waits after a transient error: longer as the outage lasts.
+
+    The run doesn't depend on such a step, and each try adds a record to the journal.
+
+    Parameters:
+        age_ms: how long the current attempt has been trying, in addition to the earlier ones.
+    """
+    return min((sum(step.outages.values()) + age_ms) // 2, _LONGEST_BACKOFF_MS)
+
+
+def is_retried(policy: RetryPolicy, step: StepState, error: JsonObject, now_ms: int) -> bool:
+    """Return whether a step would certainly be retried if it failed with this error now."""
+    at_ms = now_ms + _RECORDING_MARGIN_MS
+    failed_step = replace(
+        step,
+        status=StepStatus.FAILED,
+        error=error,
+        failures=step.failures + 1,
+        reopened=False,
+        **step.outages_after(error, at_ms),
+    )
+    return next_attempt_ms(policy, failed_step) is not None
+
+
+def next_attempt_ms(policy: RetryPolicy, step: StepState, *, backs_off: bool = False) -> int | None:
     """Return when a failed step is retried; None if only a person can reopen it.
 
     Only a transient failure that had no effect is retried automatically. An outage is retried every
-    ten seconds until its time limit. For other failures the delay doubles each time, between the
-    two limits of the retry policy.
+    ten seconds until its time limit, or less and less often with `backs_off`. For other failures
+    the delay doubles each time, between the two limits of the retry policy.
     """
     if step.reopened:
         return step.entered_ms
@@ -96,7 +126,7 @@ def next_attempt_ms(policy: RetryPolicy, step: StepState) -> int | None:
     if "patience_ms" in error:
         if current_outage(step) is None:
             return None
-        wait_ms = _USUAL_WAIT_MS
+        wait_ms = max(_USUAL_WAIT_MS, backoff_ms(step) if backs_off else 0)
     elif error.get("transient") and step.failures < policy.attempts:
         doublings = max(step.failures - 1, 0)
         wait_ms = min(policy.first_wait_ms * (1 << doublings), policy.max_wait_ms)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from campaigns.simulation.scene import WHERE
 from drengine.model.cloud import HsmOffer, Permission
 
 if TYPE_CHECKING:
@@ -19,6 +20,10 @@ class SimSubscription:
     async def hsm_offer(self) -> HsmOffer:
         await self._cloud.read("subscription.hsm_offer")
         return HsmOffer("Registered", ("northeurope", "westeurope"))
+
+    async def tenant_of(self, _: str) -> str:
+        await self._cloud.read("subscription.tenant_of")
+        return WHERE.tenant
 
     async def geographies(self) -> dict[str, str]:
         await self._cloud.read("subscription.geographies")

@@ -45,7 +45,7 @@ from drengine.actions.estate.reseed import (
     observe_originals,
 )
 from drengine.azure.key_losses import read_logged_operations
-from drengine.errors import AzureError, GuardError, NotAuthorized
+from drengine.errors import AzureError, GuardError, NotAuthorized, StepFailed
 from drengine.model.cloud import (
     Database,
     OperationState,
@@ -187,6 +187,33 @@ def test_the_group_is_created_with_its_policy_across_subscriptions_once_the_seco
 def test_seeding_is_followed_for_days_but_a_broken_group_is_not(azure, holds, days):
     found = asyncio.run(PROVE_SEEDED.verify(step(azure)))
     assert (all_hold(found.findings), (found.settle_ms or 0) // 86_400_000) == (holds, days)
+
+
+def creation_polled(azure: Azure, minutes: int) -> OperationStatus:
+    azure.job = OperationStatus(OperationState.RUNNING)
+    polling = StepState("create-group", entered_ms=NOW - minutes * 60_000)
+    ctx = step(azure, now_ms=NOW, by_action={CREATE_GROUP.spec.name: polling})
+    return asyncio.run(CREATE_GROUP.poll(ctx, JOB))
+
+
+@pytest.mark.parametrize("group", [{}, {"primary": A, "state": "PENDING"}])
+def test_a_creation_without_any_seeding_asks_for_a_person_after_an_hour(group):
+    assert creation_polled(Azure(on_b=[], **group), 59).state is OperationState.RUNNING
+    with pytest.raises(StepFailed) as failure:
+        creation_polled(Azure(on_b=[], **group), 60)
+    assert "5022" in failure.value.hint
+
+
+@pytest.mark.parametrize(
+    "seeding", [{"on_b": SEEDED[:1]}, {"on_b": [], "primary": A, "state": "SEEDING"}]
+)
+def test_a_creation_that_is_seeding_is_followed_for_days(seeding):
+    assert creation_polled(Azure(**seeding), 72 * 60).state is OperationState.RUNNING
+
+
+def test_a_group_that_stays_pending_gets_an_hour():
+    verified = asyncio.run(PROVE_SEEDED.verify(step(Azure(primary=A, on_b=[], state="PENDING"))))
+    assert (all_hold(verified.findings), verified.settle_ms) == (False, 3_600_000)
 
 
 def test_a_primary_that_lost_a_database_stops_the_run():
