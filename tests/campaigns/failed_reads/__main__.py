@@ -9,11 +9,14 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 from campaigns.failed_reads.judge import Play, judge
+from campaigns.failed_reads.running import RunningPlay, judge_run, open_running_campaign
 from campaigns.failed_reads.scenes import Campaign, name_play
 from campaigns.failed_reads.stage import open_stage
 
@@ -29,6 +32,11 @@ def main() -> int:
         type=re.compile,
         metavar="PATTERN",
         help="a regular expression for names of plays, such as 'check bystander 403'",
+    )
+    parser.add_argument(
+        "--part",
+        choices=("commands", "running"),
+        help="only the commands that read, or only the recoveries that run",
     )
     parser.add_argument("--jobs", type=int, default=1, help="how many labs to use")
     parser.add_argument("--keep", type=Path, help="a folder for the output of the wrong plays")
@@ -49,23 +57,32 @@ def main() -> int:
 
 def _play_share(options: argparse.Namespace, number: int) -> Counter[str]:
     counts = Counter[str]()
-    with (
-        tempfile.TemporaryDirectory(prefix="drengine-failed-reads-") as folder,
-        open_stage(Path(folder)) as stage,
-    ):
-        campaign = Campaign(stage)
-        chosen = [play for play in campaign.list_plays() if _is_chosen(name_play(*play), options)]
-        for scene, failure in chosen[number :: options.jobs]:
-            if number == 0 and not counts[scene]:
-                print(f"Playing {scene} …", flush=True)
-            play = campaign.play(scene, failure)
-            counts[scene] += 1
-            if reasons := judge(play):
-                counts["wrong"] += 1
-                lines = (f"  {reason[:_LONGEST_REASON]}" for reason in reasons)
-                print("\n".join([f"WRONG {name_play(scene, failure)}", *lines]), flush=True)
-                if options.keep:
-                    _keep(play, options.keep)
+    with tempfile.TemporaryDirectory(prefix="drengine-failed-reads-") as folder:
+        if options.part != "running":
+            with open_stage(Path(folder, "commands")) as stage:
+                counts += _play_chosen(Campaign(stage), judge, options, number)
+        if options.part != "commands":
+            with open_running_campaign(Path(folder, "running")) as campaign:
+                counts += _play_chosen(campaign, judge_run, options, number)
+    return counts
+
+
+def _play_chosen(
+    campaign: Any, find_wrong: Callable[[Any], list[str]], options: argparse.Namespace, number: int
+) -> Counter[str]:
+    counts = Counter[str]()
+    chosen = [play for play in campaign.list_plays() if _is_chosen(name_play(*play), options)]
+    for scene, failure in chosen[number :: options.jobs]:
+        if number == 0 and not counts[scene]:
+            print(f"Playing {scene} …", flush=True)
+        play = campaign.play(scene, failure)
+        counts[scene] += 1
+        if reasons := find_wrong(play):
+            counts["wrong"] += 1
+            lines = (f"  {reason[:_LONGEST_REASON]}" for reason in reasons)
+            print("\n".join([f"WRONG {name_play(scene, failure)}", *lines]), flush=True)
+            if options.keep:
+                _keep(play, options.keep)
     return counts
 
 
@@ -74,9 +91,10 @@ def _is_chosen(name: str, options: argparse.Namespace) -> bool:
     return name == options.only.pattern or bool(options.only.search(name))
 
 
-def _keep(play: Play, folder: Path) -> None:
+def _keep(play: Play | RunningPlay, folder: Path) -> None:
     name = re.sub(r"\W+", "-", name_play(play.scene, play.failure))
-    document = {"outcome": asdict(play.outcome), "usual": asdict(play.usual)}
+    parts = ("outcome", "usual") if isinstance(play, Play) else ("failing", "resumed")
+    document = {part: asdict(getattr(play, part)) for part in parts}
     folder.mkdir(parents=True, exist_ok=True)
     (folder / f"{name}.json").write_text(json.dumps(document, indent=2))
 

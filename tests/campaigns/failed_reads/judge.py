@@ -18,7 +18,7 @@ from campaigns.failed_reads.wire import Failure, Fault, Response, Side
 
 _REBUILD = "mhsm-full-recovery"
 _SAYS_PURGED = re.compile(r"\b(was|and) purged")
-_NAMES_CAUSE = {
+NAMES_CAUSE = {
     Fault.REFUSED: r"403|permission|\brole\b",
     Fault.SERVER_ERROR: "500",
     Fault.THROTTLED: "429",
@@ -102,7 +102,11 @@ def judge(play: Play) -> list[str]:
 
 def find_tracebacks(play: Play) -> Iterator[str]:
     """No failed read ends in an exception, not even in one that `check` turns into a finding."""
-    outcome = play.outcome
+    return describe_crashes(play.outcome)
+
+
+def describe_crashes(outcome: Outcome) -> Iterator[str]:
+    """Yield the end of each traceback that a command wrote, or else its message about a bug."""
     for crash in outcome.crashes:
         yield " ".join(" ".join(crash.splitlines()[-4:]).split())
     text = f"{json.dumps(outcome.document)}\n{outcome.messages}"
@@ -179,7 +183,7 @@ def find_unknown_shown_as_no(play: Play) -> Iterator[str]:
     if outcome.crashes or fault is Fault.ODD_ENTRY:
         return
     if outcome.has_stopped:
-        if not re.search(_NAMES_CAUSE[fault], f"{outcome.document} {outcome.messages}"):
+        if not re.search(NAMES_CAUSE[fault], f"{outcome.document} {outcome.messages}"):
             yield f"the error doesn't name its cause: {outcome.document.get('message')}"
     elif fault.is_outage:
         yield from sorted(_list_refusals(outcome) - _list_refusals(play.usual))

@@ -87,6 +87,6 @@ class Campaign:
             self.baselines[scene] = replace(baseline, recording=recording)
 
 
-def name_play(scene: Scene, failure: Failure) -> str:
+def name_play(scene: str, failure: Failure) -> str:
     """Return a name such as `check bystander 403 Microsoft.Sql/managedInstances`."""
     return f"{scene} {failure.side} {failure.fault} {failure.kind}"

@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import sqlite3
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, chdir, closing, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, replace
@@ -77,6 +78,14 @@ class Stage:
         self._clock = SteppedClock(status)
         (self._machine / "work").mkdir(parents=True)
 
+    @property
+    def now_ms(self) -> int:
+        return self._clock.now_ms()
+
+    def scratch_folder(self) -> Path:
+        """Return a new folder that the next `restore` removes."""
+        return Path(tempfile.mkdtemp(dir=self._machine))
+
     def wait(self, minutes: int) -> None:
         self._clock.move(self._clock.now_ms() + minutes * MINUTE_MS)
 
@@ -97,7 +106,7 @@ class Stage:
         earlier = set(self._list_inventories())
         stdout, stderr = io.StringIO(), io.StringIO()
         with ExitStack() as stack:
-            stack.enter_context(mock.patch.dict(os.environ, self._environment(), clear=True))
+            stack.enter_context(mock.patch.dict(os.environ, self.environment, clear=True))
             stack.enter_context(chdir(self._machine / "work"))
             stack.enter_context(self._without_waits())
             stack.enter_context(_without_repeated_work())
@@ -115,7 +124,8 @@ class Stage:
             [file.read_text() for file in self._machine.rglob("crash-*.txt")],
         )
 
-    def _environment(self) -> dict[str, str]:
+    @property
+    def environment(self) -> dict[str, str]:
         home = str(self._machine / "home")
         own = {"HOME": home, "DRENGINE_HOME": home, "DRENGINE_CRASHES": home}
         return {**commands.env(self.lab), **own, "PASSPHRASE": "a long enough passphrase"}
@@ -203,12 +213,15 @@ def with_neighbours(estate: EstateSpec) -> EstateSpec:
 
 @contextmanager
 def open_stage(
-    folder: Path, change_estate: Callable[[EstateSpec], EstateSpec] = with_neighbours
+    folder: Path,
+    change_estate: Callable[[EstateSpec], EstateSpec] = with_neighbours,
+    settings: dict[str, Any] | None = None,
 ) -> Iterator[Stage]:
-    """Start the lab `landing-zone`, and stop it after the block."""
+    """Start the lab `landing-zone`, by default with its own settings; stop it after the block."""
     zone, lab = estatefile.read(estatefile.find("landing-zone")), folder / "lab"
     estate = change_estate(zone.spec)
-    status = commands.up(lab, estate=estate, speed=0, settings=zone.settings, ends_with_caller=True)
+    chosen = zone.settings if settings is None else settings
+    status = commands.up(lab, estate=estate, speed=0, settings=chosen, ends_with_caller=True)
     try:
         yield Stage(folder, status)
     finally:

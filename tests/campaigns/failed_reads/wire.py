@@ -101,11 +101,13 @@ class Recording:
     Attributes:
         odd_entries_in: the subscription of the odd rows that a query returns, for each side.
         responses: every play starts from the same state, so Resource Manager's are used again.
+        is_replayed: false for a command that changes what it reads.
     """
 
     own_subscriptions: frozenset[str] = frozenset()
     odd_entries_in: dict[Side, str] = field(default_factory=dict)
     responses: dict[Request, Response] = field(default_factory=dict)
+    is_replayed: bool = True
 
     def side_of(self, subscription: str) -> Side:
         is_own = not subscription or subscription in self.own_subscriptions
@@ -193,7 +195,7 @@ class Wire:
 
     async def _fetch(self, request: Request, send: Any) -> Response:
         recorded = self._recording.responses
-        if request.host == MANAGER and request in recorded:
+        if self._recording.is_replayed and request.host == MANAGER and request in recorded:
             return recorded[request]
         received = await send()
         response = Response(received.status, CIMultiDict(received.headers), await received.read())
