@@ -58,6 +58,24 @@ class ArmDocuments:
         url = self.url(path, version)
         return await self.pipeline.read(what, lambda: self._fetch(url, question), by_post=True)
 
+    async def start_test(
+        self, what: str, path: str, version: str, question: JsonObject
+    ) -> ServiceResponse:
+        """Send a POST that changes nothing and may start an operation; return the whole response.
+
+        Raises:
+            AzureError: the service refused, or could not be reached.
+        """
+        url = self.url(path, version)
+
+        async def post() -> ServiceResponse:
+            request = HttpRequest("POST", url, json=question)
+            response = await self._resource_manager().send_request(request)
+            headers = {name.lower(): value for name, value in response.headers.items()}
+            return ServiceResponse(response.status_code, headers, response.content, url)
+
+        return await self.pipeline.read(what, post, by_post=True, queues=False)
+
     async def find(
         self, what: str, path: str, version: str, *, absent: Collection[str]
     ) -> dict[str, Any] | None:

@@ -61,7 +61,6 @@ class AzureCloud:
         self.vaults = KeyVaults(documents, session.subscription)
         self.consumers = ArmConsumers(documents, tenant)
         self.resources = ArmResources(documents, tenant, Resolver(self._pipeline, lab=session.lab))
-        self.sql = ArmSqlInstances(documents, session.subscription)
         self.storage = BlobStorage(self._pipeline)
         self.rows = LabRows(self._pipeline, lab=session.lab)
         self.operations = HttpOperations(
@@ -70,6 +69,7 @@ class AzureCloud:
             self._hsm_sender,
             partial(load_while_waiting, *loads),
         )
+        self.sql = ArmSqlInstances(documents, session.subscription, self.operations)
 
     def hsm(self, uri: str) -> ports.HsmData:
         """Return the data plane of the HSM at `uri` (`https://NAME.managedhsm…/`).

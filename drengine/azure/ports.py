@@ -49,6 +49,7 @@ from drengine.model.findings import Findings
 from drengine.model.gather import Listing
 from drengine.model.inventory import RetentionEntry
 from drengine.model.key_users import KeyUsers, ResourceListing
+from drengine.model.key_validation import KeyValidation
 from drengine.model.plan import CloudIdentity
 from drengine.model.secret import Secret
 from drengine.model.storage_survival import LifecycleRule
@@ -734,6 +735,12 @@ class SqlInstances(SqlKeys, Protocol):
 
         Returns:
             The operation to poll; None if the instance confirmed at once that it can.
+        """
+
+    async def validate_key(self, instance: str, kid: str) -> KeyValidation:
+        """Ask the instance whether it can use the key at the URL `kid`, and wait for the result.
+
+        This changes nothing, and raises no `AzureError`: without a result, it is "not tested".
         """
 
     async def delete_key(self, instance: str, key_name: str) -> Operation:

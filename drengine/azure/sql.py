@@ -6,6 +6,7 @@ field that the service leaves out is read as empty.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -20,8 +21,9 @@ from drengine.azure.arm import ArmDocuments
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, KeyLossLog
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import Pipeline
+from drengine.azure.ports import Operations
 from drengine.azure.versions import is_since
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.errors import AzureError, GuardError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     Database,
@@ -31,12 +33,16 @@ from drengine.model.cloud import (
     KeptBackup,
     KeyLoss,
     Operation,
+    OperationState,
+    OperationStatus,
     Protector,
     group_policy,
 )
+from drengine.model.database_status import is_inaccessible
 from drengine.model.gather import WITHOUT_RESOURCES, gather
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.inventory import RetentionEntry
+from drengine.model.key_validation import NETWORK_CODES, KeyValidation
 from drengine.model.retention import EVERY
 
 _GroupedResource = TypeVar("_GroupedResource", Instance, FailoverGroup)
@@ -55,6 +61,10 @@ _ABSENT: Final = frozenset(
 )
 """Codes of a 404 that mean that an instance doesn't exist."""
 
+_VALIDATION_SECONDS: Final = 90.0
+_FIRST_POLL_SECONDS: Final = 0.05
+_LONGEST_POLL_SECONDS: Final = 5.0
+
 _UNFINISHED: Final = frozenset({"pending", "inprogress", "cancelinprogress"})
 
 _PROTECTOR_WRITE: Final = "encryptionprotector/write"
@@ -67,8 +77,9 @@ _NO_RETENTION: Final = re.compile(r"|PT0S|P0[DWMY]")
 class ArmSqlInstances:
     """Implements `ports.SqlInstances`. Each resource id names its own subscription."""
 
-    def __init__(self, documents: ArmDocuments, subscription: str) -> None:
+    def __init__(self, documents: ArmDocuments, subscription: str, operations: Operations) -> None:
         self._documents = documents
+        self._operations = operations
         self._subscription = subscription
         self._key_losses = KeyLossLog(documents, subscription)
 
@@ -153,7 +164,7 @@ class ArmSqlInstances:
         databases = sorted(
             (parse_database(doc) for doc in docs), key=lambda database: database.name.lower()
         )
-        return [database for database in databases if database.status == "Inaccessible"]
+        return [database for database in databases if is_inaccessible(database.status)]
 
     async def busy(self, instance: str) -> Sequence[str]:
         """Return the sorted names of the instance's management operations that have not ended."""
@@ -271,6 +282,46 @@ class ArmSqlInstances:
                 status=response.status,
                 transient=True,
             ) from error
+
+    async def validate_key(self, instance: str, kid: str) -> KeyValidation:
+        """Ask the instance whether it can use the key, and wait for the result."""
+        if not self.tries_keys():
+            return KeyValidation(why_untested="this cloud's SQL API has no key validation")
+        try:
+            async with asyncio.timeout(_VALIDATION_SECONDS):
+                validation = await self._validate_once(instance, kid)
+                if validation.failure in NETWORK_CODES:  # one lost connection is no outage
+                    validation = await self._validate_once(instance, kid)
+        except TimeoutError:
+            return KeyValidation(why_untested="Azure's key validation didn't finish in time")
+        return validation
+
+    async def _validate_once(self, instance: str, kid: str) -> KeyValidation:
+        """Start one validation, and poll it until it has ended."""
+        path = f"{self._path(instance)}/validateAzureKeyVaultEncryptionKey"
+        what = f"asking the instance {_instance_name(instance)} to try the key {kid}"
+        try:
+            response = await self._documents.start_test(what, path, API_VERSION, {"tdeKeyUri": kid})
+            operation = _action_operation(what, response, instance)
+            if operation is None:
+                return KeyValidation()
+            status = await self._poll_until_ended(operation)
+        except AzureError as error:
+            return KeyValidation.of_error(error.service_code)
+        except (GuardError, UnknownOutcome):  # the response has no status URL that may be polled
+            return KeyValidation.of_error("")
+        if status.state is OperationState.SUCCEEDED:
+            return KeyValidation()
+        return KeyValidation.of_error(status.error_code)
+
+    async def _poll_until_ended(self, operation: Operation) -> OperationStatus:
+        seconds = _FIRST_POLL_SECONDS
+        while True:
+            await asyncio.sleep(seconds)
+            status = await self._operations.poll(operation)
+            if status.state is not OperationState.RUNNING:
+                return status
+            seconds = min(2 * seconds, _LONGEST_POLL_SECONDS)
 
     async def put_key(self, instance: str, key_name: str, kid: str) -> Operation:
         """Start linking the key at the URL `kid` to an instance, under the name `key_name`."""
@@ -521,7 +572,7 @@ class LabRows:
     """Implements `ports.DatabaseRows`: reads known rows to prove that a database can be used.
 
     This works only in a lab. drengine has no login for real databases, so there the runbook asks
-    the owner of the database.
+    the owner of the database. Only a drill's proof depends on these rows.
     """
 
     def __init__(self, pipeline: Pipeline, *, lab: bool) -> None:

@@ -461,6 +461,10 @@ def _check_instance(value: Any, where: Where, *, can_stop: bool = False) -> None
         if name.lower() in names:
             raise _InvalidMember(path, f"there is a database {name!r} already.")
         names.add(name.lower())
+    for member in ("restoring", "offline"):
+        for name, path in _require_list(instance.get(member, []), (*where, member)):
+            if name not in instance["databases"]:
+                raise _InvalidMember(path, f"{name!r} is not one of its databases.")
 
 
 def _check_consumer(

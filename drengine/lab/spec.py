@@ -104,6 +104,16 @@ class InstanceSpec:
     subscription: str = MAIN
     stopped: bool = False
     """Only a managed instance outside failover groups can be stopped."""
+    restoring: tuple[str, ...] = ()
+    """Those of `databases` that stay `Restoring`, as during a migration."""
+    offline: tuple[str, ...] = ()
+    """Those of `databases` that stay `Offline`."""
+
+    def status_of(self, database: str) -> str:
+        """Return the status with which one of its databases is created."""
+        if database in self.restoring:
+            return "Restoring"
+        return "Offline" if database in self.offline else "Online"
 
 
 @dataclass(frozen=True, slots=True)

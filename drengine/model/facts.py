@@ -363,6 +363,19 @@ class RoleContinuity:
 
 
 @dataclass(frozen=True, slots=True)
+class NotAwaitedDatabase:
+    """A database that no step waited for or proved. `name` is `instance/database`."""
+
+    name: str
+    status: str
+    why: str
+
+    def __str__(self) -> str:
+        """Return its name and its status."""
+        return f"{self.name} ({self.status})"
+
+
+@dataclass(frozen=True, slots=True)
 class DatabaseFacts:
     """One database before and after the recovery."""
 
@@ -530,6 +543,7 @@ class EvidenceFacts:
         keys_gone: key versions of the inventory that a newer backup lacks.
         users: what the search for consumers found after the switch; None if there was no search.
         lost_copies: the databases of secondaries that need reseeding, as `instance/database`.
+        not_awaited: the databases that were restoring or offline before the loss, and still are.
         losses: what Azure removed from databases that were without their key for too long.
         lost_listeners: the listeners of the failover groups that no longer existed.
         missing_instances: instances of the inventory that are neither in the plan nor written off.
@@ -590,6 +604,7 @@ class EvidenceFacts:
     lost_listeners: tuple[LostListener, ...] = ()
     without_partner: tuple[str, ...] = ()
     overrides: tuple[OverrideFacts, ...] = ()
+    not_awaited: tuple[NotAwaitedDatabase, ...] = ()
 
     @property
     def steps(self) -> list[StepFacts]:

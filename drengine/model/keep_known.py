@@ -303,7 +303,7 @@ class _Merge:
     def instance(self, instance: InstanceEntry) -> InstanceEntry:
         """Return an instance with the previous values for its parts that could not be read.
 
-        These are its keys, its list of databases, or a database's retention or canary. An instance
+        These are its keys, its list of databases, or a database's retention. An instance
         that is new, or was copied whole from the previous inventory, is returned unchanged.
         """
         recorded = self._instances.get(path_of(instance["id"]))
@@ -342,19 +342,16 @@ class _Merge:
     def _merge_database(
         self, instance_id: str, database: DatabaseEntry, recorded: DatabaseEntry
     ) -> DatabaseEntry:
-        """Return a database with its previous retention and canary, where those are unreadable.
+        """Return a database with its previous retention, if that is unreadable.
 
         `recorded` is its entry in the previous inventory, and is empty for a new database.
         """
         merged: DatabaseEntry = {**database}
         path = path_of(instance_id, "databases", database["name"])
-        # Every database has a retention, so None means unread. Most have no canary row.
+        # Every database has a retention, so None means unread.
         if database["retention"] is None and recorded.get("retention") is not None:
             merged["retention"] = recorded["retention"]
             self._record_kept(path, "retention")
-        if path_of(path, "canary") in self._unread and recorded.get("canary") is not None:
-            merged["canary"] = recorded["canary"]
-            self._record_kept(path, "canary")
         return merged
 
     def endpoint(self, endpoint: EndpointEntry) -> EndpointEntry:

@@ -13,10 +13,10 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.model.addresses import NamedHsm
+from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import format_count, format_names
+from drengine.model.key_validation import KeyValidation, describe_failure
 from drengine.model.stopped import is_stopped
-
-_INACCESSIBLE: Final = "inaccessible"
 
 DISABLED: Final = "is disabled"
 EXPIRED: Final = "has expired"
@@ -43,6 +43,7 @@ class Cause(StrEnum):
     KEY_UNUSABLE = "key_unusable"
     NO_ROLE = "no_role"
     FIREWALL = "firewall"
+    VALIDATION_FAILED = "validation_failed"
 
     NO_PERMISSION = "no_permission"
     UNREADABLE = "unreadable"
@@ -64,6 +65,7 @@ _CAUSES_OF_NO: Final = (
     Cause.KEY_UNUSABLE,
     Cause.NO_ROLE,
     Cause.FIREWALL,
+    Cause.VALIDATION_FAILED,
 )
 _NOT_COUNTED: Final = (Cause.GONE, Cause.STOPPED, Cause.ELSEWHERE, Cause.USES_NO_KEY)
 
@@ -234,7 +236,7 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     if reading.has_role is False:
         return Cause.NO_ROLE, "its identity has no role on the HSM that allows using the key"
 
-    if reading.state.lower() == _INACCESSIBLE:
+    if is_inaccessible(reading.state):
         return Cause.INACCESSIBLE, "Azure reports it as inaccessible"
     if reading.inaccessible:
         databases = format_count(len(reading.inaccessible), "database is", "databases are")
@@ -256,6 +258,13 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     if reading.has_role is None:
         return Cause.ROLE_NOT_PROVED, f"the role of its identity could not be checked{why}"
     return Cause.PROVED, "its key version is usable, and its identity has its role"
+
+
+def apply_validation(state: KeyState, validation: KeyValidation) -> KeyState:
+    """Return a managed instance's state after it has tried its key. Only a failure changes it."""
+    if not validation.failure:
+        return state
+    return KeyState(Cause.VALIDATION_FAILED, describe_failure(validation.failure), state.key_uri)
 
 
 def count_with_key(states: Iterable[KeyState]) -> tuple[int, int]:

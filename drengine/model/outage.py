@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from drengine.model.cloud import Database, KeyLoss
+from drengine.model.database_status import is_inaccessible, is_online
 from drengine.model.inventory import Inventory
 from drengine.model.keep_known import last_read_at
 from drengine.model.times import MINUTE_MS, instant_ms
@@ -92,7 +93,7 @@ def date_losses(
         recorded_status = statuses.get(database.name.lower())
         losses = losses_by_database[database.name.lower()]
         healed_ms = max((instant_ms(loss.healed_at) or 0 for loss in losses), default=0)
-        online_ms = max(healed_ms, inventory_ms if recorded_status == "Online" else 0)
+        online_ms = max(healed_ms, inventory_ms if is_online(recorded_status) else 0)
         lost_at, has_window_ended = _last_loss(losses, online_ms)
         deadline_ms = (instant_ms(lost_at) or healed_ms) + _AUTO_HEAL_MS
         databases.append(
@@ -103,7 +104,7 @@ def date_losses(
                 lost_at=lost_at,
                 has_window_ended=has_window_ended,
                 online_ms=online_ms,
-                is_left_over=recorded_status == "Inaccessible" and deadline_ms < inventory_ms,
+                is_left_over=is_inaccessible(recorded_status) and deadline_ms < inventory_ms,
             )
         )
     return databases

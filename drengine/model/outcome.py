@@ -16,6 +16,9 @@ LOSSES: Final = "losses"
 NONE_EXPECTED: Final = "none_expected"
 """In the evidence of a database check: it found no database, and no instance is missing."""
 
+NOT_AWAITED: Final = "not_awaited"
+"""In the evidence of a database proof: the databases that were restoring or offline before."""
+
 NOT_IN_PLAN: Final = "not_in_plan"
 """In the same evidence: the names of the inventory's instances that are unaccounted for."""
 

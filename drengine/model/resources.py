@@ -37,6 +37,8 @@ class Change:
         parties: the principals, subnets, zones and log destinations that it connects to the HSM.
         deletes: with `Next.DELETE`, the id of what is deleted, if that is another resource.
         disconnects: the id of the HSM whose private endpoint its commands delete.
+        is_counted: false for a database that was already out of service before the loss. It needs
+            nothing, and isn't proved to be online; `why` says so.
     """
 
     id: str
@@ -51,6 +53,7 @@ class Change:
     parties: tuple[str, ...] = ()
     deletes: str = ""
     disconnects: str = ""
+    is_counted: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

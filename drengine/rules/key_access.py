@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, format_names, ok, warn
+from drengine.model.key_validation import NETWORK_CODES, advise_on_failure, describe_failure
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -24,14 +25,6 @@ MISSING: Final = "is not there"
 """A key that may be deleted or purged: this account is not allowed to see which."""
 
 EXPIRED: Final = "has expired"
-NETWORK_CODES: Final = frozenset(
-    {
-        *("AkvKeyDNS", "AkvKeyTimeout", "AkvHostNotResolvingFromNode"),
-        *("AkvEndpointNotReachableFromNode", "AzureKeyVaultConnectionFailed"),
-        "AzureKeyVaultGenericConnectionError",
-    }
-)
-"""Codes with which SQL says that it does not reach the host of a key."""
 
 
 class Fix(StrEnum):
@@ -210,7 +203,7 @@ def _key_cause(hsm: str, key: JsonObject) -> AccessCause:
 
 
 def _network_causes(facts: JsonObject) -> Iterator[AccessCause]:
-    """Yield a cause for each instance whose databases report that they can't reach the HSM."""
+    """Yield a cause for each instance that can't reach the HSM, or whose validation has failed."""
     host = facts["hsm"]["host"]
     for instance in facts["instances"]:
         # `reasons` counts the instance's inaccessible databases by SQL's reason code.
@@ -219,9 +212,15 @@ def _network_causes(facts: JsonObject) -> Iterator[AccessCause]:
                 f"network:{instance['name']}",
                 f"{host} was not reached ({', '.join(codes)})",
                 Fix.PEOPLE,
-                f"network team: from its network {host} must resolve to the HSM's address, and port"
-                " 443 there be open: check the private DNS zone and its link, the network security"
-                " group and the routes",
+                advise_on_failure(codes[0], host),
+                who=str(instance["name"]),
+            )
+        elif code := instance.get("failed_validation"):
+            yield AccessCause(
+                f"network:{instance['name']}",
+                describe_failure(code),
+                Fix.PEOPLE,
+                advise_on_failure(code, host),
                 who=str(instance["name"]),
             )
 

@@ -47,6 +47,7 @@ from drengine.model.consumers import (
     only_names_hsm,
     uses_shared_identity,
 )
+from drengine.model.database_status import is_inaccessible
 from drengine.model.hsm_roles import (
     ADMINISTRATOR,
     BUILT_IN,
@@ -64,7 +65,6 @@ from drengine.model.key_state import (
 )
 from drengine.model.key_users import gap_text, key_and_version, key_of_role
 
-_INACCESSIBLE: Final = "Inaccessible"
 _NOT_THERE: Final = "is not on the HSM"
 
 _ONLY_AS_TRUSTED_SERVICE: Final = (DISK_SET, STORAGE_ACCOUNT, SCOPE)
@@ -350,7 +350,7 @@ class KeyStateReader:
         if consumer.type == SQL_SERVER:
             databases = await self._cloud.consumers.databases(consumer.id)
             inaccessible = [
-                database.name for database in databases if database.status == _INACCESSIBLE
+                database.name for database in databases if is_inaccessible(database.status)
             ]
             reading = replace(reading, inaccessible=tuple(sorted(inaccessible)))
         else:

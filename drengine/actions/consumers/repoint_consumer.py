@@ -36,6 +36,7 @@ from drengine.model.consumers import (
     change_command,
     kind_of,
 )
+from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import BRIEF, block, format_count, ok, warn
 from drengine.model.follow_up import CONSUMERS, mark_tasks
 from drengine.model.gather import gather
@@ -306,7 +307,7 @@ async def _is_on_another_hsm(ctx: StepContext) -> bool:
 async def _inaccessible_databases(ctx: StepContext) -> list[str]:
     """Return the databases that lack their key. Other states, such as paused, don't count."""
     databases = await ctx.cloud.consumers.databases(_consumer(ctx).id)
-    return sorted(database.name for database in databases if database.status == "Inaccessible")
+    return sorted(database.name for database in databases if is_inaccessible(database.status))
 
 
 class ProveConsumer(ReadAction):

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.consumers.find import recorded_consumers, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.inventory import inventory_of
+from drengine.actions.sql.validate_keys import group_untested, validate_protectors
 from drengine.model.addresses import NamedHsm
 from drengine.model.cloud import Consumer, HsmResource, find_named
 from drengine.model.consumers import kind_of
+from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import STOPS, Finding, Severity, warn
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import CONSUMER_KEY, SUBJECT
+from drengine.model.key_validation import advise_on_failure, describe_failure, describe_untested
 from drengine.model.lineage import lineage_of
 from drengine.model.protected import Protected, Resource
 from drengine.model.times import instant_ms
@@ -128,6 +132,34 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
             replace(overflow[0], message=text, advice="Check again later.")
         ]
     return ConsumerCheck(findings, stranded, unread)
+
+
+async def validation_findings(
+    ctx: StepContext, groups: Iterable[Mapping[str, Any]]
+) -> list[Finding]:
+    """Report the instances that can't use their key, although no database is inaccessible yet.
+
+    One that was not tested is only information: the daily job doesn't need that permission.
+    """
+    protectors = {}
+    for group in groups:
+        for member in group["members"]:
+            uri = str((member.get("protector") or {}).get("uri") or "")
+            is_down = any(is_inaccessible(database["status"]) for database in member["databases"])
+            if ctx.source.holds(uri) and not is_down and not member.get("unread"):
+                protectors[member["id"]] = uri
+    validations = await validate_protectors(ctx.cloud, protectors, ctx.run_class)
+
+    findings = []
+    for instance_id, validation in validations.items():
+        if code := validation.failure:
+            subject = f"the managed instance {short_name(instance_id)}"
+            text = f"{subject} is without its key: {describe_failure(code)}"
+            advice = advise_on_failure(code, ctx.source.host)
+            findings.append(warn(CONSUMER_KEY, text, advice, **{STOPS: True, SUBJECT: subject}))
+    for why, names in group_untested(validations).items():
+        findings.append(Finding(CONSUMER_KEY, Severity.INFO, describe_untested(names, why)))
+    return findings
 
 
 def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[NamedHsm]:

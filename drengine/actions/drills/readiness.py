@@ -27,7 +27,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
 from drengine.actions.backups.survival import survival_findings
-from drengine.actions.drills.consumer_keys import check_consumers
+from drengine.actions.drills.consumer_keys import check_consumers, validation_findings
 from drengine.actions.drills.standby_keys import standby_findings
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
@@ -51,6 +51,7 @@ from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus, find_named
 from drengine.model.consumers import kind_of
+from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import (
     STOPS,
     Finding,
@@ -73,6 +74,7 @@ from drengine.model.keep_known import (
 from drengine.model.key_users import GAP, GAP_SUBJECTS, SUBJECT, Notes, gap_remedy, principal_of
 from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
+from drengine.model.runbook import RunClass
 from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, MINUTE_MS, typed_ms, utc_seconds, utc_text
@@ -312,6 +314,7 @@ class TakeInventory(Action):
             applications=ctx.signed.consumers,
             skipped=ctx.values.get("written_off") or (),
             previous=self.previous(ctx),
+            reads_rows=ctx.run_class is RunClass.DRILL,
         )
         new_folders = (
             str(outputs.get("folder"))
@@ -395,6 +398,7 @@ class CheckReadiness(ReadAction):
         findings = _without_repeated_gaps(ctx, groups, findings)
         consumers = await check_consumers(ctx, hsms)
         findings += [
+            *await validation_findings(ctx, groups),
             *consumers.findings,
             *await survival_findings(ctx),
             *_missing_role_findings(ctx, groups),
@@ -492,7 +496,7 @@ def _missing_role_findings(
     """
     for group in groups:
         for member in group["members"]:
-            if all(database["status"] != "Inaccessible" for database in member["databases"]):
+            if not any(is_inaccessible(database["status"]) for database in member["databases"]):
                 continue
             for principal, scope in sorted(missing_grants(ctx, [{"members": [member]}])):
                 text = f"{member['name']} may not use its key: its identity has no role at {scope}"

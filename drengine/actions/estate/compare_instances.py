@@ -36,8 +36,6 @@ from drengine.actions.sql.compare_settings import (
 )
 from drengine.actions.sql.fail_over import is_in_sync
 from drengine.actions.sql.lost_copies import (
-    INACCESSIBLE,
-    ONLINE,
     Pair,
     PairState,
     create_command,
@@ -48,7 +46,10 @@ from drengine.actions.sql.lost_copies import (
     read_pair,
     reseed_commands,
 )
+from drengine.actions.sql.out_of_service import why_out_of_service
 from drengine.errors import AzureError
+from drengine.model.cloud import Database
+from drengine.model.database_status import NOT_LISTED, is_inaccessible, is_online
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.inventory import InstanceEntry, objects_in
@@ -217,7 +218,7 @@ async def _decide_group_change(
         seen: what Azure shows of the pair now. Either instance may be the primary.
     """
     views = [group for group in seen.groups if pair.is_group(group)]
-    lost_copies = [copy.name for copy in seen.replicas.values() if copy.status == INACCESSIBLE]
+    lost_copies = [copy.name for copy in seen.replicas.values() if is_inaccessible(copy.status)]
     if not views or lost_copies:
         return await _decide_broken_group_change(ctx, pair, seen, lost_copies, exists=bool(views))
     text = "az sql instance-failover-group show -g {} -l {} -n {}"
@@ -229,7 +230,7 @@ async def _decide_group_change(
         return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
     if seen.has_failed_over:
         pair = with_swapped_roles(pair)
-    elif absent := sorted(seen.originals.keys() - seen.replicas.keys()):
+    elif absent := sorted(seen.to_seed - seen.replicas.keys()):
         commands = show if seen.replicas else reseed_commands(pair, seen, ())
         return Next.PEOPLE, f"its secondary has no copy of {absent[0]}", commands
     if any(
@@ -274,8 +275,9 @@ async def _database_changes(
 ) -> list[Change]:
     """Return a change for each recorded or listed database of an instance; each must be online.
 
-    A database that isn't online is a manual task, unless this run reseeds it. The result is empty
-    for a stopped instance, and a single task if the list can't be read and no database is recorded.
+    A database that isn't online is a manual task, unless this run reseeds it or it was already out
+    of service before the loss. The result is empty for a stopped instance, and a single task if the
+    list can't be read and no database is recorded.
 
     Parameters:
         written_off: the instances that were declared lost. Their databases aren't read, and count
@@ -287,7 +289,7 @@ async def _database_changes(
         str(database.get("name")).lower(): database.get("name")
         for database in objects_in(recorded.get("databases"))
     }
-    statuses: dict[str, str] = {}
+    present: dict[str, Database] = {}
     why_unread = ""
     is_written_off = is_among(instance, written_off)
     if is_written_off:
@@ -295,13 +297,13 @@ async def _database_changes(
     else:
         try:
             for listed in await ctx.cloud.sql.databases(instance):
-                statuses[listed.name.lower()] = listed.status
+                present[listed.name.lower()] = listed
                 names.setdefault(listed.name.lower(), listed.name)
         except AzureError as error:
             why_unread = error.message
 
-    is_online = not why_unread and all(status == ONLINE for status in statuses.values())
-    if not is_online and not is_written_off:
+    are_online = not why_unread and all(is_online(listed.status) for listed in present.values())
+    if not are_online and not is_written_off:
         if await is_stopped_now(ctx.cloud, instance):
             return []  # the comparison of its protector names it
         if not names:
@@ -310,10 +312,13 @@ async def _database_changes(
 
     changes = []
     for name in map(str, names.values()):
-        status = statuses.get(name.lower(), "not listed")
+        database = present.get(name.lower()) or Database(name, NOT_LISTED)
+        status = database.status
         title = f"the database {short_name(instance)}/{name}"
         change = Change(f"{instance}/databases/{name}", title, DATABASE_OWNER, Next.NOTHING)
-        if status != ONLINE:
+        if why := why_out_of_service(ctx, instance, database):
+            change = replace(change, why=f"it is {status}, and {why}", is_counted=False)
+        elif not is_online(status):
             change = replace(change, commands=(list_command(instance),))
             if change.id.lower() in reseeded:
                 change = replace(change, next=Next.LATER)

@@ -283,6 +283,11 @@ class ProveProtection(ReadAction):
         not_checked += [f"{change.title}, because it is stopped." for change in stopped]
         lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)]
         lacking += not_comparable
+        not_checked += [
+            f"{change.title}, because {change.why}."
+            for _, change in compared
+            if not change.is_counted
+        ]
 
         # An item that the plan accepts as missing doesn't count either.
         acceptable_ids = {item_id(kind, change) for kind, change in lacking}
@@ -352,7 +357,7 @@ def _count_databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
     databases = [
         change
         for kind, change in compared
-        if kind == FAILOVER_GROUPS and "/databases/" in change.id
+        if kind == FAILOVER_GROUPS and "/databases/" in change.id and change.is_counted
     ]
     return {
         "online": sum(change.next is Next.NOTHING for change in databases),

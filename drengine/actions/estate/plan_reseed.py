@@ -20,8 +20,6 @@ from drengine.actions.lookup.lineage import earlier_inventory
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.group_history import INSTANCE_ID, primary_views
 from drengine.actions.sql.lost_copies import (
-    INACCESSIBLE,
-    ONLINE,
     Pair,
     PairState,
     failovers_since_inventory,
@@ -33,6 +31,7 @@ from drengine.actions.sql.reseed_checks import missing_endpoints
 from drengine.errors import AzureError
 from drengine.model.catalogue import READ_ACCESS, READ_ROLES, Needs, Parameter
 from drengine.model.cloud import group_policy
+from drengine.model.database_status import Availability, classify_status, is_inaccessible
 from drengine.model.endpoints import Endpoint
 from drengine.model.follow_up import accepted_ids, item_id
 from drengine.model.gather import each
@@ -252,7 +251,7 @@ def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
         for member in group["members"]
         if member.get("role") == SECONDARY
         for database in member.get("databases") or ()
-        if database.get("status") == INACCESSIBLE
+        if is_inaccessible(database.get("status"))
     }
 
 
@@ -437,9 +436,11 @@ def _was_failed_back(pair: Pair, seen: PairState) -> bool:
         return False
     if seen.groups and not seen.has_failed_over:
         return False  # the group still has the roles that the recovery read
-    is_primary_down = all(database.status == INACCESSIBLE for database in seen.originals.values())
-    statuses_on_secondary = {database.status for database in seen.replicas.values()}
-    return is_primary_down and statuses_on_secondary == {ONLINE}
+    is_primary_down = all(is_inaccessible(database.status) for database in seen.originals.values())
+    statuses_on_secondary = {
+        classify_status(database.status) for database in seen.replicas.values()
+    }
+    return is_primary_down and statuses_on_secondary == {Availability.ONLINE}
 
 
 def with_swapped_roles(pair: Pair) -> Pair:
@@ -481,7 +482,7 @@ async def _plan_group(
         pair = _with_endpoints(ctx, pair)
 
         lost_copies = [
-            copy.name for copy in pair_state.replicas.values() if copy.status == INACCESSIBLE
+            copy.name for copy in pair_state.replicas.values() if is_inaccessible(copy.status)
         ]
         if pair_state.groups and not lost_copies:
             return pair, False  # the group exists, and has lost nothing

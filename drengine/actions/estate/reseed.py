@@ -40,9 +40,7 @@ from drengine.actions.permissions import check_permissions
 from drengine.actions.sql.fail_over import is_in_sync
 from drengine.actions.sql.group_history import GROUPS
 from drengine.actions.sql.lost_copies import (
-    INACCESSIBLE,
     MANUAL_PROCEDURE,
-    ONLINE,
     Pair,
     PairState,
     create_command,
@@ -77,6 +75,7 @@ from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Irreversible, Parameter, Permissions, Repeat
 from drengine.model.cloud import Operation, OperationState, OperationStatus
+from drengine.model.database_status import is_inaccessible, is_online, is_restoring
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.ids import group_of
 from drengine.model.listeners import DELETED_LISTENERS, listener_outputs
@@ -149,7 +148,7 @@ def _copies_still_lost(pair: Pair, seen: PairState) -> list[str]:
     return [
         name
         for name in _existing_copies(pair, seen)
-        if seen.replicas[name.lower()].status != ONLINE
+        if not is_online(seen.replicas[name.lower()].status)
     ]
 
 
@@ -843,15 +842,13 @@ class ProveSeeded(ReadAction):
         if _has_healed_without_group(pair, pair_state):
             return Verified((_warn_healed_without_group(pair),))
         views = [group for group in pair_state.groups if pair.is_group(group)]
-        names = sorted(
-            {*pair_state.originals, *pair_state.replicas, *(name.lower() for name in pair.copies)}
-        )
+        names = sorted({*pair_state.to_seed, *pair_state.replicas, *map(str.lower, pair.copies)})
         members = ((pair.primary, pair_state.originals), (pair.secondary, pair_state.replicas))
         not_online = [
             f"{short_name(instance)}/{name}"
             for instance, listed in members
             for name in names
-            if name not in listed or listed[name].status != ONLINE
+            if name not in listed or not is_online(listed[name].status)
         ]
         if views and all(map(is_in_sync, views)) and not not_online:
             text = (
@@ -863,7 +860,7 @@ class ProveSeeded(ReadAction):
         text = f"{pair.group} is {state}"
         if not_online:
             text += f"; not online yet: {format_names(not_online)}"
-        is_copying = any(copy.status == "Creating" for copy in pair_state.replicas.values())
+        is_copying = any(is_restoring(copy.status) for copy in pair_state.replicas.values())
         settle_ms = _SEEDING_MS if is_copying or any(map(is_seeding, views)) else None
         advice = list_command(pair.secondary)
         if views and not _has_seeding_begun(pair, pair_state):
@@ -881,7 +878,7 @@ async def observe_originals(ctx: StepContext) -> dict[str, Any]:
     """List the secondary databases to be dropped that the primary lacks, or has as Inaccessible."""
     pair = _pair(ctx)
     listed = await ctx.cloud.sql.databases(pair.primary)
-    usable = {database.name.lower() for database in listed if database.status != INACCESSIBLE}
+    usable = {database.name.lower() for database in listed if not is_inaccessible(database.status)}
     missing = [name for name in pair.copies if name.lower() not in usable]
     return {"primary": short_name(pair.primary), "missing": missing}
 

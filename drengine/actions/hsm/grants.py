@@ -37,6 +37,7 @@ from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcom
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions
 from drengine.model.cloud import Operation, OperationState, OperationStatus, RoleAssignment
+from drengine.model.database_status import is_online, is_out_of_service
 from drengine.model.findings import block, format_count, ok
 from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.model.ids import is_same_id
@@ -435,7 +436,8 @@ def _possible_entra_groups(
 def _could_use_key(ctx: StepContext, principal: str, scope: str) -> bool:
     """Whether the inventory shows that an identity could use the key of `scope`.
 
-    It could if its instance had that key as protector, and all of its databases were online.
+    It could if its instance had that key as protector, and its databases were online. Those that
+    were restoring or offline say nothing about the key.
     """
     for instance in inventory_if_any(ctx).get("instances") or ():
         identities = instance.get("principals", ())[:1]
@@ -444,7 +446,9 @@ def _could_use_key(ctx: StepContext, principal: str, scope: str) -> bool:
         protector_uri = str((instance.get("protector") or {}).get("uri") or "")
         if not _is_key_of(scope, protector_uri):
             continue
-        if {database["status"] for database in instance.get("databases") or ()} == {"Online"}:
+        statuses = [database["status"] for database in instance.get("databases") or ()]
+        in_service = [status for status in statuses if not is_out_of_service(status)]
+        if in_service and all(map(is_online, in_service)):
             return True
     return False
 

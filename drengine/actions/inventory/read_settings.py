@@ -15,6 +15,7 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.backup_folders import account_of
 from drengine.model.canonical import encode
 from drengine.model.cloud import Database, Instance
+from drengine.model.database_status import is_inaccessible
 from drengine.model.extensions import AzureRole, DiagnosticSetting, Lock
 from drengine.model.findings import format_names
 from drengine.model.gather import each
@@ -156,7 +157,7 @@ async def read_retention(
     unread: list[str] = []
 
     async def read(database: Database) -> RetentionEntry | None:
-        if database.status == "Inaccessible":
+        if is_inaccessible(database.status):
             return None  # it may have lost its policies already
         if not any(error.transient or isinstance(error, NotAuthorized) for error in errors):
             try:

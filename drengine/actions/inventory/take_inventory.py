@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, cast
 
@@ -57,6 +58,7 @@ from drengine.model.cloud import (
     role_entry,
 )
 from drengine.model.consumers import SWITCHED, as_consumer, consumer_entry
+from drengine.model.database_status import is_online
 from drengine.model.endpoints import GONE, Endpoint, endpoint_entry
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, part_of_id, region_key
@@ -120,6 +122,7 @@ class _InventoryReads:
     notes: Notes
     unread: set[str] = field(default_factory=set)
     gaps: dict[str, str] = field(default_factory=dict)
+    reads_rows: bool = True
 
 
 async def take_inventory(
@@ -135,6 +138,7 @@ async def take_inventory(
     skipped: Sequence[str] = (),
     applications: Mapping[str, str] | None = None,
     previous: Inventory | None = None,
+    reads_rows: bool = True,
 ) -> Inventory:
     """Read everything that a recovery must restore, and create canaries with the HSM's keys.
 
@@ -152,13 +156,14 @@ async def take_inventory(
             These principals are not reported as unknown.
         previous: the last inventory of this HSM or its predecessor. What it records is read by
             id, and keeps its recorded value if it can't be read.
+        reads_rows: whether to record the canary rows of a lab's databases, for a later drill.
 
     Raises:
         InputError: the HSM was not found, or is not active.
         AzureError: the HSM, its keys, its roles or its backups can't be read. Or there is no
             `previous`, and its instances in the session's own subscription can't be read.
     """
-    reading = _InventoryReads(cloud, previous or {}, notes)
+    reading = _InventoryReads(cloud, previous or {}, notes, reads_rows=reads_rows)
     try:
         await cloud.hsms.locate((), standbys_of=hsm_name)
     except AzureError as error:  # an outage of a standby's subscription must not stop an inventory
@@ -642,7 +647,8 @@ def _stopped_instance(reading: _InventoryReads, stopped: StoppedInstance) -> Ins
 async def _read_databases(reading: _InventoryReads, instance: Instance) -> list[DatabaseEntry]:
     """Return an entry for each database of an instance, with its retention and its canary row.
 
-    Either is None if it can't be read, and `reading` notes that.
+    Either is None if it can't be read. Only an unread retention is noted: canary rows exist only in
+    the lab, for drills, so nothing that is reported may depend on them.
 
     Raises:
         AzureError: the databases can't be listed.
@@ -653,13 +659,9 @@ async def _read_databases(reading: _InventoryReads, instance: Instance) -> list[
     policies = await read_retention(cloud, instance, databases, reading.notes)
     for database, retention in zip(databases, policies, strict=True):
         canary = None
-        try:
-            canary = await cloud.rows.canary(instance.fqdn, database.name)
-        except AzureError as error:
-            path = path_of(instance.id, "databases", database.name, "canary")
-            text = f"no canary row of {instance.name}/{database.name}"
-            note_failure(reading.notes, text, path, error)
-            reading.unread.add(path)
+        if reading.reads_rows and is_online(database.status):
+            with suppress(AzureError):
+                canary = await cloud.rows.canary(instance.fqdn, database.name)
         entry = cast("DatabaseEntry", database.to_json())
         entries.append({**entry, "canary": canary, "retention": retention})
     return entries

@@ -42,6 +42,7 @@ from drengine.model.cloud import (
     find_named,
 )
 from drengine.model.consumers import SQL_SERVER
+from drengine.model.database_status import is_inaccessible
 from drengine.model.gather import each, gather
 from drengine.model.ids import part_of_id
 from drengine.model.key_properties import KeyProperties, KeyReplacement, is_unfit_for, properties_of
@@ -423,7 +424,7 @@ async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> ConsumerLoss
         return [
             f"{server.name}/{database.name}"
             for database in databases
-            if database.status == "Inaccessible"
+            if is_inaccessible(database.status)
         ]
 
     servers = [consumer for consumer in users.consumers if consumer.type == SQL_SERVER]

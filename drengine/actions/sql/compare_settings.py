@@ -26,8 +26,10 @@ from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.group_history import INSTANCE_ID
 from drengine.actions.sql.lost_copies import link_command
+from drengine.actions.sql.out_of_service import why_out_of_service
 from drengine.errors import AzureError
 from drengine.model.cloud import Database, FailoverGroup, Instance, Operation, Protector
+from drengine.model.database_status import is_online
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.inventory import (
@@ -183,10 +185,13 @@ async def retention_changes_of(
     if not retention_before:
         return []
     databases = await ctx.cloud.sql.databases(instance)
-    statuses = {database.name.lower(): database.status for database in databases}
+    listed = {database.name.lower(): database for database in databases}
+    comparable = {
+        database.name.lower() for database in databases if _has_settings(ctx, instance, database)
+    }
 
     async def compare_database(name: str) -> list[Change]:
-        if statuses.get(name.lower()) != "Online":
+        if name.lower() not in comparable:
             changes = _compare_policies(instance, name, DEFAULT, retention_before[name])
             if online_only:
                 return []
@@ -198,7 +203,7 @@ async def retention_changes_of(
             changes[1] = replace(changes[1], next=Next.LATER)
         return changes
 
-    names = [name for name in retention_before if _is_expected(ctx, instance, name, statuses)]
+    names = [name for name in retention_before if _is_expected(ctx, instance, name, listed)]
     by_database = await each(compare_database, names, at_once=_AT_ONCE)
     return [change for changes in by_database for change in changes]
 
@@ -312,11 +317,16 @@ async def _compare_tags(ctx: StepContext, recorded: InstanceEntry) -> list[Chang
     present = {database.name.lower(): database for database in databases}
     for name, tags in database_tags.items():
         database = present.get(name.lower())
-        if database and database.status == "Online":
+        if database and _has_settings(ctx, instance, database):
             changes.append(_tag_change(instance, name, tags, database.tags))
         elif _is_expected(ctx, instance, name, present):
             changes.append(replace(_tag_change(instance, name, tags, {}), next=Next.LATER))
     return changes
+
+
+def _has_settings(ctx: StepContext, instance: str, database: Database) -> bool:
+    """Whether a database's settings can be compared now: no step waits for it to come online."""
+    return is_online(database.status) or bool(why_out_of_service(ctx, instance, database))
 
 
 def _recorded_tags(recorded: InstanceEntry | DatabaseEntry) -> dict[str, str]:

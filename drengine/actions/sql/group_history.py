@@ -25,6 +25,7 @@ from drengine.actions.sql.fail_over import is_primary
 from drengine.errors import AzureError
 from drengine.model.catalogue import READ_ROLES
 from drengine.model.cloud import FailoverGroup
+from drengine.model.database_status import is_inaccessible
 from drengine.model.fail_back import (
     ROLE_MISMATCH,
     FailBack,
@@ -292,7 +293,7 @@ async def _was_failed_back(
     if not any(is_same_id(group.primary, secondary["id"]) for group in recorded):
         return False
     if not any(
-        database["status"] == "Inaccessible" for database in secondary.get("databases") or ()
+        is_inaccessible(database["status"]) for database in secondary.get("databases") or ()
     ):
         return False
     members = (str(primary["id"]), str(secondary["id"]))
@@ -450,7 +451,7 @@ async def _read_loss_times(ctx: StepContext, instance: str, since: str) -> tuple
     try:
         databases = await ctx.cloud.sql.databases(instance)
         inaccessible = {
-            database.name.lower() for database in databases if database.status == "Inaccessible"
+            database.name.lower() for database in databases if is_inaccessible(database.status)
         }
         if not inaccessible:
             return ()

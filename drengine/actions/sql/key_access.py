@@ -20,20 +20,18 @@ from drengine.actions.lookup.target import key_parts
 from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys, read_target_keys
 from drengine.actions.sql.compare_settings import tags_of
 from drengine.actions.sql.switching import switched_groups
+from drengine.actions.sql.validate_keys import validate_protectors
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
 from drengine.model.cloud import HsmResource, RoleAssignment
 from drengine.model.findings import format_count, ok
 from drengine.model.gather import each, gather
+from drengine.model.key_validation import DENIED_CODES
 from drengine.model.records import with_excerpts
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16
-_DENIED_CODES: Final = (
-    *("AzureKeyVaultMissingPermissions", "UmiMissingAkvPermissions"),
-    *("AkvKeyAccessDenied", "AkvKeyOperationNotAllowedByRBAC"),
-)
 
 
 async def read_access(ctx: StepContext) -> tuple[dict[str, Any], list[dict[str, Any]]]:
@@ -68,6 +66,22 @@ async def read_access(ctx: StepContext) -> tuple[dict[str, Any], list[dict[str, 
     keys, missing_roles, read_error = await _read_keys_and_roles(ctx, live, rows)
     instances = [_summarize_instance(row, missing_roles) for row in rows]
     return {"hsm": hsm, "instances": instances, "keys": keys, "unread": read_error}, rows
+
+
+async def _read_and_validate(ctx: StepContext) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """Return the same as `read_access`. If that shows no problem, let the instances try their key.
+
+    The facts of an instance that can't use it get SQL's error code as `failed_validation`.
+    """
+    facts, rows = await read_access(ctx)
+    if causes_of(facts) or any(row["inaccessible"] for row in rows):
+        return facts, rows
+    protectors = {row["id"]: row["protector"]["uri"] for row in rows}
+    validations = await validate_protectors(ctx.cloud, protectors, ctx.run_class)
+    for instance in facts["instances"]:
+        if code := validations[instance["id"]].failure:
+            instance["failed_validation"] = code
+    return facts, rows
 
 
 def _summarize_instance(
@@ -155,7 +169,7 @@ def _has_group_role(
     SQL reports denied access if the instance was removed from the group.
     """
     scope = f"/keys/{key_parts(row['protector']['uri'])[0]}"
-    is_denied = any(database["reason_code"] in _DENIED_CODES for database in row["inaccessible"])
+    is_denied = any(database["reason_code"] in DENIED_CODES for database in row["inaccessible"])
     return not is_denied and had_group_role(ctx, row["principal"], scope, assignments)
 
 
@@ -236,7 +250,7 @@ async def observe_key_access(ctx: StepContext) -> JsonObject:
     stored = first_read.outputs.get("access") if first_read else None
     if stored:  # in a tabletop it is empty
         return dict(stored)
-    facts, _ = await read_access(ctx)
+    facts, _ = await _read_and_validate(ctx)
     return facts
 
 
@@ -258,7 +272,7 @@ class ReadAccess(ReadAction):
 
         Inaccessible databases are reported with their causes, and don't block the step.
         """
-        facts, rows = await read_access(ctx)
+        facts, rows = await _read_and_validate(ctx)
         count = sum(len(row["inaccessible"]) for row in rows)
         causes = [cause.text for cause in causes_of(facts)] if rows else []
         databases = format_count(count, "database")

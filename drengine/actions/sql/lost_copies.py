@@ -26,6 +26,7 @@ from drengine.actions.sql.group_history import (
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import Database, FailoverGroup
+from drengine.model.database_status import is_inaccessible, is_online, is_out_of_service
 from drengine.model.findings import format_names
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id
@@ -33,7 +34,6 @@ from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.dropping import Obstacle
 from drengine.shell import command
 
-ONLINE, INACCESSIBLE = "Online", "Inaccessible"
 _LAST_WRITES: Final = "so the secondary may hold the last writes"
 DISCARD_TAG: Final = "drengine-discard-unreplicated-writes"
 """On a former primary, the database owner's decision. Its value limits it to one recovery."""
@@ -159,6 +159,15 @@ class PairState:
     at_secondary: Sequence[FailoverGroup]
 
     @property
+    def to_seed(self) -> set[str]:
+        """The primary's databases that need a copy. Azure seeds no restoring or offline one."""
+        return {
+            name
+            for name, original in self.originals.items()
+            if not is_out_of_service(original.status)
+        }
+
+    @property
     def groups(self) -> list[FailoverGroup]:
         """The views of both regions."""
         return [*self.at_primary, *self.at_secondary]
@@ -233,7 +242,7 @@ def _database_obstacles(pair: Pair, state: PairState) -> Iterator[Obstacle]:
     Then yield one for each database of the secondary that must not be dropped.
     """
     for original in state.originals.values():
-        if original.status == INACCESSIBLE:
+        if is_inaccessible(original.status):
             text = f"the primary {short_name(pair.primary)}/{original.name} is Inaccessible"
             yield Obstacle(text, endangers=True)
     for key, copy in state.replicas.items():
@@ -250,10 +259,10 @@ def _copy_obstacles(pair: Pair, copy: Database, original: Database | None) -> It
     key = copy.name.lower()
     primary = short_name(pair.primary)
     name = f"{short_name(pair.secondary)}/{copy.name}"
-    if copy.status != INACCESSIBLE:
+    if not is_inaccessible(copy.status):
         is_approved = key in map(str.lower, pair.copies)
         yield Obstacle(f"{name} is {copy.status}, not a lost copy", is_healing=is_approved)
-    elif original is None or original.status != ONLINE:
+    elif original is None or not is_online(original.status):
         text = f"{name} may be the only copy: {primary} has no online database of that name"
         yield Obstacle(text, endangers=True)
     elif not (pair.originals.get(key) and pair.replicas.get(key)):

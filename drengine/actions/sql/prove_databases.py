@@ -1,4 +1,4 @@
-"""Prove that databases are online, use the target HSM, and return a known row.
+"""Prove that databases are online and use the target HSM.
 
 The expected databases come from the plan and the inventory, because Azure no longer lists a
 database that is lost.
@@ -28,14 +28,24 @@ from drengine.actions.sql.databases import (
     warn_of_earlier_loss,
     warn_of_reseeding,
 )
+from drengine.actions.sql.out_of_service import why_out_of_service
+from drengine.actions.sql.validate_keys import group_untested, validate_protectors
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Database, Operation, Protector
+from drengine.model.cloud import Operation, Protector
+from drengine.model.database_status import (
+    NOT_LISTED,
+    Availability,
+    classify_status,
+    is_inaccessible,
+    is_online,
+)
 from drengine.model.findings import (
     BRIEF,
     Finding,
     Findings,
+    Severity,
     block,
     format_count,
     format_names,
@@ -45,10 +55,16 @@ from drengine.model.findings import (
 from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks
 from drengine.model.gather import each, gather
 from drengine.model.inventory import DatabaseEntry, InstanceEntry, Inventory
+from drengine.model.key_validation import (
+    KeyValidation,
+    advise_on_failure,
+    describe_failure,
+    describe_untested,
+)
 from drengine.model.known_inputs import as_names
-from drengine.model.outcome import NONE_EXPECTED, NOT_IN_PLAN, format_reseed_suffix
+from drengine.model.outcome import NONE_EXPECTED, NOT_AWAITED, NOT_IN_PLAN, format_reseed_suffix
 from drengine.model.run import LEFT_OUT, WORK_LEFT
-from drengine.model.stopped import is_stopped
+from drengine.model.runbook import RunClass
 from drengine.shell import command
 
 _AT_ONCE: Final = 16
@@ -136,13 +152,17 @@ def dropped_databases(groups: Sequence[Mapping[str, Any]], inventory: Inventory)
     return sorted(dropped)
 
 
+def _is_unlisted(row: Mapping[str, Any]) -> bool:
+    return classify_status(row["status"]) is Availability.MISSING
+
+
 def _is_dropped(row: Mapping[str, Any], dropped: Sequence[str]) -> bool:
     """Whether a database is missing now, and is among those dropped before the plan was made."""
-    return row["status"] == "not listed" and _full_name(row) in dropped
+    return _is_unlisted(row) and _full_name(row) in dropped
 
 
 class ProveDatabases(Action):
-    """Wait until every database is Online, uses the target's key, and returns its known row.
+    """Wait until every database is Online and uses the target's key.
 
     The step checks every database that the plan, the inventory or the instance lists. A database
     that its instance no longer lists is not recovered. If there is no database at all, nothing is
@@ -161,15 +181,15 @@ class ProveDatabases(Action):
         return outputs
 
     async def verify(self, ctx: StepContext) -> Verified:
-        """Read protectors, database states and canary rows of every running member, and judge.
+        """Read the protector and the databases of every running member, and judge them.
 
-        The step blocks while a database isn't recovered, and then until `watch_ms` has passed. A
-        database that was dropped before the plan blocks too, without further waiting, unless this
-        is the child run of one group.
+        The step blocks while a database isn't recovered or an instance can't reach the HSM, and
+        then until `watch_ms` has passed. A database that was dropped before the plan blocks too,
+        without further waiting, unless this is the child run of one group.
 
         These only cause a warning or a manual task: stopped instances, groups that people left out
-        of the run, a secondary's databases that aren't online, and databases that were inaccessible
-        before this incident.
+        of the run, a secondary's databases that aren't online, and databases that were
+        inaccessible, restoring or offline before this incident.
         """
         inventory = inventory_if_any(ctx)
         planned = _load_members(_all_groups(ctx), inventory)
@@ -183,7 +203,10 @@ class ProveDatabases(Action):
         stopped = [member for member in included if member not in running]
 
         # Set aside the databases that this step can't wait for.
-        rows, lost_copies, notes = await _set_aside_lost_copies(ctx, running, rows_by_member)
+        all_rows = [row for of_member in rows_by_member for row in of_member]
+        not_awaited = [row for row in all_rows if _is_not_awaited(row)]
+        awaited = [row for row in all_rows if not _is_not_awaited(row)]
+        rows, lost_copies, notes = await _set_aside_lost_copies(ctx, running, awaited)
         seeding_tasks = [note.message for note in notes]
         closable = mark_tasks(FAILOVER_GROUPS, seeding_tasks) if seeding_tasks else {}
         tasks = seeding_tasks + _tasks_for_stopped(ctx, stopped)
@@ -205,6 +228,7 @@ class ProveDatabases(Action):
                 [member.name for member, listed in pairs if not listed]
             )
         notes += (
+            *_warn_of_not_awaited(not_awaited),
             *_warn_of_unplanned(ctx, inventory, planned),
             *_warn_of_written_off_partners(_all_groups(ctx)),
         )
@@ -217,6 +241,8 @@ class ProveDatabases(Action):
             tasks = _tasks_for_left_out(ctx) + tasks
         _, unaccounted = _find_unplanned(ctx, inventory, planned)
         evidence = _build_evidence(ctx, rows, lost_copies, unaccounted)
+        if not_awaited:
+            evidence[NOT_AWAITED] = _as_evidence(not_awaited)
 
         # Decide.
         failed = [row for row in rows if row["problem"]]
@@ -226,6 +252,10 @@ class ProveDatabases(Action):
             findings = (_report_not_recovered(ctx, failed, total, len(lost_copies)), *notes)
             findings += _advise_if_started_again(ctx, failed)
             return Verified(findings, evidence=evidence, again_ms=30_000)
+        validations = await _validate_unproved_paths(ctx, running, rows_by_member)
+        if cut_off := _report_failed_validations(ctx, validations):
+            return Verified((*cut_off, *notes), evidence=evidence, again_ms=30_000)
+        notes += _report_untested(validations)
         if dropped and (watch_left_ms <= 0 or dropped == rows):
             # All other databases are proved and were watched, so there is nothing to wait for.
             evidence["dropped"] = [{"name": _full_name(row)} for row in dropped]
@@ -236,7 +266,7 @@ class ProveDatabases(Action):
             is_expected = not (lost_copies or left_out or unaccounted)
             if is_expected:
                 evidence[NONE_EXPECTED] = True
-            if stopped_notes and not running:
+            if not_awaited or (stopped_notes and not running):
                 return Verified(notes, outputs=outputs, evidence=evidence)
             no_databases = _report_nothing_to_prove(running, is_expected=is_expected)
             return Verified((no_databases, *notes), outputs=outputs, evidence=evidence)
@@ -263,32 +293,40 @@ class ProveDatabases(Action):
             if await is_stopped_now(ctx.cloud, member.id):
                 return None
             raise
-        return None if any(is_stopped(row["status"]) for row in rows) else rows
+        availabilities = {classify_status(row["status"]) for row in rows}
+        return None if Availability.STOPPED in availabilities else rows
 
     async def _read_databases(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
         """Return a row for each listed or expected database. `problem` is empty if it passes.
 
-        The canary row is read only from a database whose status and protector pass.
+        A database that the step doesn't wait for has the reason in `why`. Only a drill reads canary
+        rows, which exist only in the lab: an incident must end as it would in Azure.
         """
         protector, databases = await gather(
             ctx.cloud.sql.protector(member.id), ctx.cloud.sql.databases(member.id)
         )
         rows = []
         same_material = await _has_same_key_material(ctx, member, protector)
+        key_problem = _find_key_problem(ctx, member, protector, same_material=same_material)
         for database in databases:
             row = _new_row(
                 member, protector, database.name, database.status, same_material=same_material
             )
-            row["problem"] = _find_problem(
-                ctx, member, protector, database, same_material=same_material
-            )
-            if not row["problem"]:
+            planned_status = member.planned.get(database.name.lower(), "")
+            if why := why_out_of_service(ctx, member.id, database, planned_status):
+                # Its instance must still get the key, or the database would never come online.
+                row |= {"why": why, "problem": key_problem}
+            elif not is_online(database.status):
+                row["problem"] = f"it is {database.status} {database.reason_code}".strip()
+            elif key_problem:
+                row["problem"] = key_problem
+            elif ctx.run_class is RunClass.DRILL:
                 await self._check_canary(ctx, row, member)
             rows.append(row)
         listed = {database.name.lower() for database in databases}
         for unlisted in sorted(member.names.keys() - listed):
             row = _new_row(
-                member, protector, member.names[unlisted], "not listed", same_material=None
+                member, protector, member.names[unlisted], NOT_LISTED, same_material=None
             )
             row["problem"] = "it is not listed"
             rows.append(row)
@@ -318,6 +356,43 @@ class ProveDatabases(Action):
         return f"az sql midb list {az_instance(ctx)} --query '[].{{name:name,status:status}}'"
 
 
+async def _validate_unproved_paths(
+    ctx: StepContext, members: Sequence[_Member], rows_by_member: Sequence[list[dict[str, Any]]]
+) -> dict[str, KeyValidation]:
+    """Let those instances try their key that haven't shown in this run that they reach the HSM.
+
+    A switch shows that, and so does a database that was inaccessible. A database that was online
+    all the time shows nothing: it stays so for hours after its instance is cut off from the HSM.
+    """
+    protectors = {}
+    for member, rows in zip(members, rows_by_member, strict=True):
+        if not rows or not ctx.target.holds(member.protector):
+            continue
+        if not any(map(is_inaccessible, member.planned.values())):
+            protectors[member.id] = rows[0]["protector"]
+    return await validate_protectors(ctx.cloud, protectors, ctx.run_class)
+
+
+def _report_failed_validations(
+    ctx: StepContext, validations: Mapping[str, KeyValidation]
+) -> Findings:
+    """Return a blocking finding for each instance that can't use its key."""
+    findings = []
+    for instance_id, validation in validations.items():
+        if code := validation.failure:
+            text = f"{short_name(instance_id)} is not recovered: {describe_failure(code)}"
+            findings.append(block("databases", text, advise_on_failure(code, ctx.target.host)))
+    return tuple(findings)
+
+
+def _report_untested(validations: Mapping[str, KeyValidation]) -> Findings:
+    """Name the instances whose validation gave no result. That doesn't block."""
+    return tuple(
+        Finding("databases", Severity.INFO, describe_untested(names, why))
+        for why, names in group_untested(validations).items()
+    )
+
+
 def _build_evidence(
     ctx: StepContext,
     rows: Sequence[Mapping[str, Any]],
@@ -331,16 +406,31 @@ def _build_evidence(
             proof of the whole plan lists them.
     """
     evidence: dict[str, Any] = {
-        "databases": [
-            {column: cell for column, cell in row.items() if column != "problem"}
-            for row in sorted(rows, key=lambda row: not row["problem"])
-        ]
+        "databases": _as_evidence(sorted(rows, key=lambda row: not row["problem"]))
     }
     if lost_copies:
         evidence["lost_copies"] = lost_copies
     if unaccounted and _proves_whole_plan(ctx):
         evidence[NOT_IN_PLAN] = [short_name(instance) for instance in unaccounted]
     return evidence
+
+
+def _as_evidence(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    return [{column: cell for column, cell in row.items() if column != "problem"} for row in rows]
+
+
+def _is_not_awaited(row: Mapping[str, Any]) -> bool:
+    """Whether a database was out of service before the loss, and its instance has the key."""
+    return "why" in row and not row["problem"]
+
+
+def _warn_of_not_awaited(rows: Sequence[Mapping[str, Any]]) -> Findings:
+    """Name the databases that were restoring or offline before the loss, and still are."""
+    if not rows:
+        return ()
+    names = format_names([f"{_full_name(row)} ({row['status']})" for row in rows])
+    text = f"the run doesn't wait for databases that were already restoring or offline: {names}"
+    return (warn("databases", text, "Ask their owners to check them after the recovery."),)
 
 
 def _proves_whole_plan(ctx: StepContext) -> bool:
@@ -376,7 +466,7 @@ async def _has_same_key_material(
 
 
 async def _set_aside_lost_copies(
-    ctx: StepContext, members: Sequence[_Member], rows_by_member: Sequence[list[dict[str, Any]]]
+    ctx: StepContext, members: Sequence[_Member], rows: list[dict[str, Any]]
 ) -> tuple[list[dict[str, Any]], list[dict[str, Any]], Findings]:
     """Separate the databases that must pass from those that the step doesn't wait for.
 
@@ -387,13 +477,12 @@ async def _set_aside_lost_copies(
         The rows that must pass, `instance` and `name` of each lost copy, and the warnings whose
         messages are the manual tasks for those copies.
     """
-    rows = [row for of_member in rows_by_member for row in of_member]
-    if all(row["status"] == "Online" for row in rows):
+    if all(is_online(row["status"]) for row in rows):
         return rows, [], ()
     groups = _all_groups(ctx)
     secondary_ids = await find_secondaries(ctx, groups)
     secondaries = {member.name for member in members if member.id.lower() in secondary_ids}
-    lost = [row for row in rows if row["instance"] in secondaries and row["status"] != "Online"]
+    lost = [row for row in rows if row["instance"] in secondaries and not is_online(row["status"])]
     notes = []
     for group in groups:
         in_group = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
@@ -418,7 +507,7 @@ def _full_name(row: Mapping[str, Any]) -> str:
 
 def _stays_lost(row: Mapping[str, Any], earlier: frozenset[str]) -> bool:
     """Whether a database is inaccessible, and is in `earlier`: it was before this incident, too."""
-    return row["status"] == "Inaccessible" and row["name"].lower() in earlier
+    return is_inaccessible(row["status"]) and row["name"].lower() in earlier
 
 
 def _tasks_for_left_out(ctx: StepContext) -> list[str]:
@@ -464,22 +553,15 @@ def _new_row(
     }
 
 
-def _find_problem(
-    ctx: StepContext,
-    member: _Member,
-    protector: Protector,
-    database: Database,
-    *,
-    same_material: bool | None,
+def _find_key_problem(
+    ctx: StepContext, member: _Member, protector: Protector, *, same_material: bool | None
 ) -> str:
-    """Return why a listed database isn't recovered; empty if it is.
+    """Return what is wrong with an instance's protector, as a clause about one of its databases.
 
-    It must be online, its protector must be on the target HSM or be an unrelated one that hasn't
-    changed, and the key material must not be known to differ from the inventory's.
+    The protector must be on the target HSM or be an unrelated one that hasn't changed, and the key
+    material must not be known to differ from the inventory's.
     """
     recorded_thumbprint = member.thumbprint
-    if database.status != "Online":
-        return f"it is {database.status} {database.reason_code}".strip()
     if not ctx.target.holds(protector.uri) and not _was_left_unchanged(ctx, member, protector):
         return f"its protector is {protector.uri}"
     if recorded_thumbprint and same_material is False:
@@ -506,7 +588,7 @@ def _report_not_recovered(
     first = failed[0]
     text = f"{len(failed)} of {total} databases are not recovered: "
     text += f"{first['instance']}/{first['name']}: {first['problem']}{format_reseed_suffix(copies)}"
-    unlisted = [_full_name(row) for row in failed if row["status"] == "not listed"]
+    unlisted = [_full_name(row) for row in failed if _is_unlisted(row)]
     if not unlisted:
         return block("databases", text)
     if len(failed) > 1:
@@ -550,7 +632,7 @@ def _report_recovered(ctx: StepContext, rows: Sequence[Mapping[str, Any]], copie
         text += f" Online ({on_target} on the target's key)"
     if with_known_row == len(rows):
         text += " and return their known rows"
-    else:
+    elif ctx.run_class is RunClass.DRILL:
         text += f"; {with_known_row} of them return a row known from before"
     return ok("databases", text + format_reseed_suffix(copies))
 
@@ -641,7 +723,7 @@ def _advise_if_started_again(ctx: StepContext, failed: Sequence[Mapping[str, Any
     protectors = {
         row["instance"]: row["protector"]
         for row in failed
-        if row["status"] == "Inaccessible" or not ctx.target.holds(row["protector"])
+        if is_inaccessible(row["status"]) or not ctx.target.holds(row["protector"])
         if not is_elsewhere(ctx, row["protector"])
     }
     findings = []

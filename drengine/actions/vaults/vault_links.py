@@ -41,6 +41,7 @@ from drengine.errors import GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Operation, Protector, Vault
+from drengine.model.database_status import NOT_LISTED, is_online
 from drengine.model.findings import block, format_count, ok
 from drengine.model.gather import each, gather
 from drengine.shell import command
@@ -342,8 +343,8 @@ class ProvePair(PairAction):
         planned = {str(database["name"]): database["status"] for database in member["databases"]}
         rows = []
         for name in sorted({*current, *planned}):
-            status = current.get(name, "not listed")
-            if status != "Online":
+            status = current.get(name, NOT_LISTED)
+            if not is_online(status):
                 problem = f"it is {status}"
             elif protector.uri.lower() != kid.lower():
                 problem = f"its protector is {protector.uri}"

@@ -58,7 +58,7 @@ from drengine.app.recover.questions import (
     check_values,
     retry_command,
 )
-from drengine.app.recover.read_azure import read_loss
+from drengine.app.recover.read_azure import read_loss, with_key_validations
 from drengine.app.recover.reader import AzureReader
 from drengine.app.recover.restore_options import RestoreOptions
 from drengine.app.recover.safeguards import (
@@ -244,6 +244,11 @@ def find_options(
     )
     if not is_written_off:
         options = _options_if_region_is_lost(reader, loss, options, questions)
+    if _needs_key_validation(reader, azure, options):
+        azure = _validate_keys(reader, name, azure, run_class)
+        proposal.lost = lost = lost_hsm(azure, name)
+        loss = replace(loss, azure=azure)
+        options = list_options(lost, is_written_off=False, is_region_lost=False)
     refuse_without_safe_option(loss, options, request.way)
     proposal.warnings += [
         f"This run doesn't help {text}" for text in describe_remedies(azure, lost.name)
@@ -441,6 +446,24 @@ def _read_loss(
 
     azure = reader.read(name, read)
     return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure
+
+
+def _needs_key_validation(
+    reader: AzureReader, azure: AzureState, options: Sequence[RecoveryOption]
+) -> bool:
+    """Whether the result would be "nothing to recover", although an instance may be cut off."""
+    if reader.sign_in.view:  # a what-if only reads
+        return False
+    if len(azure.silent_regions) == 1:  # a person must first say whether that region is lost
+        return False
+    return bool(azure.unvalidated_protectors) and all(option.why_not for option in options)
+
+
+def _validate_keys(
+    reader: AzureReader, name: str, azure: AzureState, run_class: RunClass
+) -> AzureState:
+    """Sign in, and let the instances of the HSM `name` try their key."""
+    return reader.read(name, lambda session: with_key_validations(session.cloud, azure, run_class))
 
 
 def _options_if_region_is_lost(

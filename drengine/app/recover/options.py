@@ -103,6 +103,15 @@ class AzureState:
         ]
 
     @property
+    def unvalidated_protectors(self) -> dict[str, str]:
+        """Instance id -> its protector, for the running instances that seem to have their key."""
+        return {
+            consumer.id: state.key_uri
+            for consumer, state in self.key_states
+            if consumer.type == MANAGED_INSTANCE and state.has_key
+        }
+
+    @property
     def left_by_triage(self) -> list[tuple[Consumer, KeyState]]:
         """The consumers other than managed instances that still lack their key after a triage.
 
@@ -166,8 +175,8 @@ class LostHsm:
         local_instances: instances that use its keys and are in its region.
         next_region: the region in the same geography with most of the other instances, if any.
         locked_out: instances with inaccessible databases, although the HSM responds.
-        instances_without_key: instances whose key version is unusable, or whose role is missing.
-            Their databases may still be online, until SQL next checks the key.
+        instances_without_key: instances whose key version is unusable, whose role is missing, or
+            whose key validation has failed. Their databases may still be online.
         lost_region: of its two regions, the one that the user confirmed as lost, if any.
         standby: the HSM that holds a copy of its keys.
         why_unknown: why it is not known whether it still exists; empty if that is known.

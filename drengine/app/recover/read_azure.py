@@ -14,6 +14,7 @@ from drengine.actions.key_use.key_users import find_users
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS, responds
 from drengine.actions.lookup.lineage import find_relatives
+from drengine.actions.sql.validate_keys import group_untested, validate_protectors
 from drengine.app.recover.coverage import instances_by_hsm, with_recorded_roles
 from drengine.app.recover.options import AzureState
 from drengine.app.recover.stranded import Stranded, find_stranded
@@ -35,8 +36,9 @@ from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import Listing, each, gather
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import Inventory
-from drengine.model.key_state import HsmRoster, KeyState
+from drengine.model.key_state import HsmRoster, KeyState, apply_validation
 from drengine.model.key_users import InstanceWithKeys, gap_text
+from drengine.model.key_validation import KeyValidation, describe_untested
 from drengine.model.lineage import Lineage, lineage_of, lineage_of_tags
 from drengine.model.outage import (
     InaccessibleDatabase,
@@ -46,6 +48,7 @@ from drengine.model.outage import (
     newest_outage,
 )
 from drengine.model.plan import CloudIdentity
+from drengine.model.runbook import RunClass
 from drengine.model.standby import StandbyState, standby_of
 from drengine.model.times import DAY_MS, utc_text
 
@@ -338,6 +341,20 @@ async def read_key_states(
     instances = azure.users.protected_by_hsm().instances
     instance_states = await each(read_instance, instances, at_once=_AT_ONCE)
     return [*zip(consumers, consumer_states, strict=True), *instance_states]
+
+
+async def with_key_validations(cloud: Cloud, azure: AzureState, run_class: RunClass) -> AzureState:
+    """Return the state after the instances that seem to have their key have tried to use it.
+
+    Those that could not be tested are added to `unread`.
+    """
+    validations = await validate_protectors(cloud, azure.unvalidated_protectors, run_class)
+    key_states = [
+        (consumer, apply_validation(state, validations.get(consumer.id, KeyValidation())))
+        for consumer, state in azure.key_states
+    ]
+    untested = [describe_untested(names, why) for why, names in group_untested(validations).items()]
+    return replace(azure, key_states=key_states, unread=[*azure.unread, *untested])
 
 
 async def _with_outages(

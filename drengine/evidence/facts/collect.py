@@ -23,6 +23,7 @@ from drengine.evidence.facts.proofs import (
     KEYS,
     ROLES,
     consumer_search_of,
+    databases_not_awaited,
     databases_of,
     has_checked_consumers,
     inventory_of,
@@ -67,6 +68,7 @@ from drengine.model.facts import (
 )
 from drengine.model.incident import NoteFacts
 from drengine.model.listeners import reported_listeners
+from drengine.model.outcome import NOT_AWAITED
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.run import NOT_INDEPENDENT, PROVED_BY_USE, RunStatus, StepState, manual_tasks
@@ -211,6 +213,7 @@ class FactCollector:
             objectives_by=text(self._plan.summary.get("objectives_by")),
             users=consumer_search_of(traces),
             lost_copies=secondaries_to_reseed(proofs_of(DATABASES, traces)),
+            not_awaited=databases_not_awaited(proofs_of(DATABASES, traces)),
             losses=losses_of(traces),
             missing_instances=missing_instances(traces),
             protection=protection_in(root.state, self._load),
@@ -336,7 +339,8 @@ def database_status_changes(traces: Sequence[ChainTrace]) -> tuple[DatabaseLook,
     rows: list[tuple[Moment, Mapping[str, Any]]] = []
     for trace in traces:
         for at, evidence in trace.database_evidence:
-            rows += [(at, row) for row in objects(evidence.get("databases"))]
+            for member in ("databases", NOT_AWAITED):
+                rows += [(at, row) for row in objects(evidence.get(member))]
     rows.sort(key=lambda timed_row: timed_row[0].at_ms)
 
     observations = [outage for trace in traces for outage in trace.outages]

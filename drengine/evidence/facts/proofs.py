@@ -20,12 +20,14 @@ from drengine.evidence.facts.json_fields import count, flag, mapping, objects, t
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, steps_that
 from drengine.evidence.facts.trace import ChainTrace, StepTrace
+from drengine.model.database_status import is_online
 from drengine.model.facts import (
     Criterion,
     DatabaseFacts,
     EvidenceFacts,
     KeyFacts,
     KeyInventory,
+    NotAwaitedDatabase,
     RoleContinuity,
 )
 from drengine.model.findings import format_count
@@ -33,6 +35,7 @@ from drengine.model.key_state import HasKey
 from drengine.model.outcome import (
     LOSSES,
     NONE_EXPECTED,
+    NOT_AWAITED,
     NOT_IN_PLAN,
     ConsumerFacts,
     Holds,
@@ -219,7 +222,8 @@ def _format_assignments(listed: object) -> tuple[str, ...]:
 def databases_of(proofs: Sequence[ProofStep]) -> tuple[DatabaseFacts, ...]:
     """Return each database in the proofs' evidence, as the newest proof that lists it saw it.
 
-    Databases that people confirmed as deleted before the plan was made are left out.
+    Left out are those that people confirmed as deleted before the plan was made, and those that the
+    run didn't wait for.
     """
     databases: dict[tuple[str, str], DatabaseFacts] = {}
     for row in _evidence_rows(proofs, "databases"):
@@ -233,8 +237,29 @@ def databases_of(proofs: Sequence[ProofStep]) -> tuple[DatabaseFacts, ...]:
             thumbprint_equal=flag(row.get("thumbprint_equal")),
         )
         databases[database.instance, database.name] = database
-    dropped = _dropped_databases(proofs)
-    return tuple(database for database in databases.values() if _full_name(database) not in dropped)
+    left_out = {*_dropped_databases(proofs)}
+    left_out |= {database.name for database in databases_not_awaited(proofs)}
+    return tuple(
+        database for database in databases.values() if _full_name(database) not in left_out
+    )
+
+
+def databases_not_awaited(proofs: Sequence[ProofStep]) -> tuple[NotAwaitedDatabase, ...]:
+    """Return the databases that the newest proof which lists them didn't wait for."""
+    databases: dict[str, NotAwaitedDatabase] = {}
+    for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
+        for row in objects(proof.trace.evidence.get("databases")):
+            databases.pop(_name_in(row), None)
+        for row in objects(proof.trace.evidence.get(NOT_AWAITED)):
+            name = _name_in(row)
+            databases[name] = NotAwaitedDatabase(
+                name, text(row.get("status")), text(row.get("why"))
+            )
+    return tuple(databases[name] for name in sorted(databases))
+
+
+def _name_in(row: Mapping[str, object]) -> str:
+    return f"{text(row.get('instance'))}/{text(row.get('name'))}"
 
 
 def _full_name(database: DatabaseFacts) -> str:
@@ -386,6 +411,12 @@ def database_criteria(
     if dropped := _dropped_databases(proofs):
         online_statement = online_statement.replace(" is ", " that the plan found is ")
         exceptions += f"; gone before, as two people confirm: {first_names(dropped)}"
+    if not_awaited := [str(database) for database in databases_not_awaited(proofs)]:
+        online_statement += ", except those that were restoring or offline"
+        exceptions += f"; not waited for: {first_names(not_awaited)}"
+    if not databases and not_awaited and has_none:
+        detail = f"no database was in service{exceptions}"
+        return _unproved_database_criteria(online_statement, Holds.NOT_ASKED, detail)
     if not databases and has_none:
         detail = "no database of a managed instance uses this HSM"
         return _unproved_database_criteria(online_statement, Holds.NOT_ASKED, detail)
@@ -417,7 +448,7 @@ def _judge_databases_online(
     offline = [
         f"{_full_name(database)}: {database.status}"
         for database in databases
-        if database.status != "Online"
+        if not is_online(database.status)
     ]
     detail = _format_count(databases, len(databases) - len(offline), offline) + exceptions
     if offline:
@@ -465,9 +496,9 @@ def secondaries_to_reseed(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
     to_reseed: set[str] = set()
     for proof in sorted(proofs, key=lambda proof: proof.trace.evidence_ms):
         for row in objects(proof.trace.evidence.get("databases")):
-            to_reseed.discard(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+            to_reseed.discard(_name_in(row))
         for row in objects(proof.trace.evidence.get("lost_copies")):
-            to_reseed.add(f"{text(row.get('instance'))}/{text(row.get('name'))}")
+            to_reseed.add(_name_in(row))
     return tuple(sorted(to_reseed))
 
 

@@ -30,6 +30,7 @@ from drengine.evidence.facts.proofs import (
     role_criteria,
 )
 from drengine.evidence.facts.trace import ChainTrace
+from drengine.model.database_status import is_online
 from drengine.model.facts import (
     FIRST_MEASURE,
     MEASURE,
@@ -245,7 +246,7 @@ def _service_restored(
 
     event = "the last database that came back"
     databases = databases_of(proofs)
-    if any(database.status != "Online" for database in databases):
+    if not all(is_online(database.status) for database in databases):
         return event, None
     if any(proof.status is not StepStatus.SUCCEEDED for proof in proofs):
         return event, None
@@ -306,7 +307,7 @@ def _all_online_since(
     for at, evidence in observations:
         for row in objects(evidence.get("databases")):
             database = text(row.get("instance")), text(row.get("name"))
-            if row.get("status") == "Online":
+            if is_online(row.get("status")):
                 online.add(database)
             else:
                 online.discard(database)

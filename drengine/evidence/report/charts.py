@@ -12,6 +12,7 @@ from typing import Final
 
 from drengine.evidence.report.results import left_out
 from drengine.evidence.text import clock, cut, duration, utc
+from drengine.model.database_status import is_online
 from drengine.model.facts import (
     DatabaseLook,
     EvidenceFacts,
@@ -602,9 +603,6 @@ def _burn_down_lines(
         yield Upright(span.inside(window[1]), "heal", label)
 
 
-_ONLINE: Final = "Online"
-
-
 def database_rows(facts: EvidenceFacts) -> StateChart:
     """Return a row for each database with the states that it was seen in."""
     databases = sorted(_looks_by_database(facts).items())
@@ -631,7 +629,7 @@ def database_groups(facts: EvidenceFacts) -> StateChart:
     observed = {look.instance for look in facts.database_looks}
     unobserved = [name for name in left_out(facts) if name not in observed]
     labelled += [(name, [DatabaseLook(name, "", None, "excluded")]) for name in unobserved]
-    labelled.sort(key=lambda row: row[1][-1].status == _ONLINE)
+    labelled.sort(key=lambda row: is_online(row[1][-1].status))
     return _state_rows(facts, labelled)
 
 
@@ -655,16 +653,16 @@ def _state_rows(
         for look, next_look in zip(looks, [*looks[1:], None], strict=True):
             # An observation without a time is the status before the run. If that isn't online, it
             # is drawn from the loss of the key.
-            default_ms = span.from_ms if look.status == _ONLINE else lost_ms
+            default_ms = span.from_ms if is_online(look.status) else lost_ms
             begin = span.inside(default_ms if look.at is None else look.at.at_ms)
             stop_ms = (
                 next_look.at.at_ms if next_look is not None and next_look.at else _end_ms(facts)
             )
-            kind = "good" if look.status == _ONLINE else "bad"
+            kind = "good" if is_online(look.status) else "bad"
             width = max(round(span.inside(stop_ms) - begin, 1), 1.5)
             strokes.append(Stroke(begin, width, kind, look.status))
         last = looks[-1].status
-        kind = "good" if last == _ONLINE else "bad"
+        kind = "good" if is_online(last) else "bad"
         rows.append(
             StateRow(
                 number * _STATE_ROW_HEIGHT + 8.0,

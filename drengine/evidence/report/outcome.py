@@ -31,6 +31,7 @@ from drengine.evidence.text import (
     protection_sentence,
 )
 from drengine.model.catalogue import COMMANDS
+from drengine.model.database_status import is_online
 from drengine.model.facts import EvidenceFacts
 from drengine.model.findings import format_count
 from drengine.model.follow_up import FAILOVER_GROUPS
@@ -193,7 +194,7 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
     }
     to_reseed = set(facts.lost_copies)
     online = sum(
-        status == "Online" and name not in to_reseed for name, status in verified_statuses.items()
+        is_online(status) and name not in to_reseed for name, status in verified_statuses.items()
     )
     databases = {*verified_statuses, *to_reseed, *inaccessible_databases(facts)}
     counted_instances = {name.partition("/")[0] for name in databases}
@@ -304,6 +305,12 @@ def _database_lines(facts: EvidenceFacts) -> Iterator[str]:
     if inaccessible := inaccessible_databases(facts):
         count = format_count(len(inaccessible), "database was", "databases were")
         yield f"{count} still inaccessible when last seen: {join_names(inaccessible)}."
+    names_by_reason: dict[str, list[str]] = {}
+    for database in facts.not_awaited:
+        names_by_reason.setdefault(database.why, []).append(str(database))
+    for why, names in names_by_reason.items():
+        subject = names[0] if len(names) == 1 else f"each of {join_names(names)}"
+        yield f"The run didn't wait for {subject}, because {why}."
 
 
 def _missed_auto_heal(facts: EvidenceFacts) -> bool:

@@ -10,6 +10,7 @@ from drengine.evidence.facts.json_fields import mapping, objects, text
 from drengine.evidence.facts.proofs import CONSUMERS
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.model.catalogue import WORK_ACTION
+from drengine.model.database_status import is_inaccessible
 from drengine.model.facts import EvidenceFacts, StepFacts
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.known_inputs import as_names
@@ -124,7 +125,7 @@ def forced_failovers(facts: EvidenceFacts) -> list[str]:
 
 def inaccessible_databases(facts: EvidenceFacts) -> list[str]:
     """Name the databases that were inaccessible when they were last seen."""
-    return sorted(name for name, status in last_statuses(facts).items() if status == "Inaccessible")
+    return sorted(name for name, status in last_statuses(facts).items() if is_inaccessible(status))
 
 
 def last_statuses(facts: EvidenceFacts) -> dict[str, str]:

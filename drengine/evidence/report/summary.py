@@ -34,6 +34,7 @@ from drengine.evidence.report.results import (
     verification_message,
 )
 from drengine.evidence.text import cut, duration, join_names, minute, protection_sentence
+from drengine.model.database_status import is_inaccessible, is_online
 from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.model.findings import format_count
 from drengine.model.incident import DAILY_CHECK
@@ -633,9 +634,9 @@ def _online_again_text(facts: EvidenceFacts) -> str:
     inaccessible = {
         f"{look.instance}/{look.name}"
         for look in facts.database_looks
-        if look.status == "Inaccessible"
+        if is_inaccessible(look.status)
     }
-    if not inaccessible or any(statuses[name] != "Online" for name in inaccessible):
+    if not inaccessible or not all(is_online(statuses[name]) for name in inaccessible):
         return ""
     return f"Online again: {join_names(sorted(inaccessible))}"
 

@@ -134,7 +134,8 @@ def build_instance(
         for name in instance_spec.databases:
             uses_oldest = settings.forgotten_key and name == instance_spec.databases[-1]
             checked_key, public = versions[0] if uses_oldest else versions[-1]
-            _build_database(tx, resource_id, name, checked_key, public)
+            status = instance_spec.status_of(name)
+            _build_database(tx, resource_id, name, status, checked_key, public)
     if instance_spec.stopped:
         instance["state"] = state.STOPPED
     cycle_ms = int(settings.check_cycle * 1000)
@@ -189,9 +190,9 @@ def _link_versions(
 
 
 def _build_database(
-    tx: Tx, instance_id: str, name: str, facts: CheckedKey, public: rsa.RSAPublicKey
+    tx: Tx, instance_id: str, name: str, status: str, facts: CheckedKey, public: rsa.RSAPublicKey
 ) -> None:
-    """Store an online database with a new encryption key, wrapped by the HSM key `public`.
+    """Store a database with a new encryption key, wrapped by the HSM key `public`.
 
     `facts` has the URI and the thumbprint of that HSM key.
     """
@@ -199,7 +200,7 @@ def _build_database(
     database = {
         "id": f"{instance_id}/databases/{name}",
         "name": name,
-        "status": "Online",
+        "status": status,
         "created_ms": tx.now_ms,
         "wrapped": base64.b64encode(encrypted_rows.wrap_locally(public, dek)).decode(),
         "key_uri": facts.resolved_uri,

@@ -213,7 +213,9 @@ def validate(call: LabCall) -> Response:
         raise fault("AzureKeyVaultNoServerIdentity", server=instance["name"])
     payload = {"instance": instance_key, "uri": parsed.url}
     operation = "ValidateAzureKeyVaultEncryptionKey"
-    seconds = call.lab.settings.mi_key
+    # A check waits for the validation of a protector in real time, even while the clock stands.
+    is_protector = instance["protector"]["name"].lower() == parsed.server_key_name.lower()
+    seconds = 0 if is_protector else call.lab.settings.mi_key
     return operations.accept(
         call, instance_key, "managedInstance", operation, "sql.key.validate", payload, seconds
     )

@@ -26,6 +26,7 @@ from drengine.model.cloud import (
     Protector,
 )
 from drengine.model.ids import RunId, child_id
+from drengine.model.key_validation import KeyValidation
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud
@@ -278,6 +279,10 @@ class SimSql:
 
     def tries_keys(self) -> bool:
         return True
+
+    async def validate_key(self, instance: str, kid: str) -> KeyValidation:
+        del instance, kid
+        return KeyValidation()
 
     async def start_validate(self, instance: str, kid: str) -> Operation:
         del kid

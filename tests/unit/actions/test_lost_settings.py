@@ -17,6 +17,7 @@ from drengine.errors import NotAuthorized
 from drengine.model.canonical import canonical, sha256_hex
 from drengine.model.catalogue import READ_ACCESS
 from drengine.model.cloud import Database, FailoverGroup, Instance, KeptBackup
+from drengine.model.key_validation import KeyValidation
 from drengine.model.run import WORK_LEFT, StepState
 
 PLACE = {"resource_group": "rg", "location": "westeurope"}
@@ -38,6 +39,9 @@ class World:
     policy: dict[str, str] = field(default_factory=lambda: {"weekly": "P4W"})
     tags: dict[str, str] = field(default_factory=lambda: {"owner": "hr"})
     has_group: bool = True
+
+    async def validate_key(self, *_: object) -> KeyValidation:
+        return KeyValidation()
 
     async def get(self, instance: str) -> Instance:
         host = f"{instance.rpartition('/')[2]}.zone.database.windows.net"

@@ -15,7 +15,9 @@ from drengine.actions.registry import REGISTRY
 from drengine.actions.sql.prove_databases import _report_recovered
 from drengine.model.cloud import Database, Protector
 from drengine.model.findings import Severity, all_hold
+from drengine.model.key_validation import KeyValidation
 from drengine.model.run import LEFT_OUT, WORK_LEFT
+from drengine.model.runbook import RunClass
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
 KEY = "https://target.managedhsm.azure.net/keys/k/1"
@@ -28,10 +30,15 @@ class World:
     def __init__(self, **listed: list[str]) -> None:
         self.listed = listed
         self.status = "Online"
+        self.statuses: dict[str, str] = {}
+        self.validation = KeyValidation()
+
+    async def validate_key(self, *_: object) -> KeyValidation:
+        return self.validation
 
     async def databases(self, instance: str) -> list[Database]:
         names = self.listed[instance.rsplit("/", 1)[-1]]
-        return [Database(name, self.status) for name in names]
+        return [Database(name, self.statuses.get(name, self.status)) for name in names]
 
     async def protector(self, *_: object) -> Protector:
         return PROTECTOR
@@ -196,3 +203,73 @@ def test_a_database_whose_protector_is_elsewhere_is_not_said_to_be_on_the_target
     uris = (f"{ctx.target.uri}keys/tde/1", "https://other.managedhsm.azure.net/keys/tde/1")
     rows = [{"canary": "equal", "protector": uri} for uri in uris]
     assert "(1 on the target's key)" in _report_recovered(ctx, rows, 0).message
+
+
+def prove_migration(before: str, now: str, taken_at: str, protector: str = KEY) -> Verified:
+    """Prove the databases `pay`, which is online, and `new`, after a loss at noon."""
+    world, instance = World(mi1=["pay", "new"]), recorded("mi1", "pay", "new")
+    world.statuses["new"] = now
+    world.protector = lambda _: asyncio.sleep(0, replace(PROTECTOR, uri=protector))
+    instance["databases"][1]["status"] = before
+    ctx = context(
+        SimpleNamespace(sql=world, rows=world),
+        inventory={"instances": [instance], "taken_at": f"2026-11-20T{taken_at}:00Z"},
+        inputs={"incident_at": "2026-11-20T12:00:00Z"},
+        values={"groups": [planned("mi1", "pay")], "watch_ms": 0},
+    )
+    return asyncio.run(REGISTRY.actions["proof.databases"].verify(ctx))
+
+
+@pytest.mark.parametrize("status", ["Restoring", "Offline"])
+def test_a_database_that_was_out_of_service_is_named_and_not_waited_for(status):
+    verified = prove_migration(status, status, "11:00")
+    assert all_hold(verified.findings)
+    assert verified.findings[1].message.endswith(f"mi1/new ({status})")
+    assert [row["name"] for row in verified.evidence["databases"]] == ["pay"]
+    assert [row["why"] for row in verified.evidence["not_awaited"]] == [
+        f"it was {status} before the loss"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "taken_at"),
+    [
+        ("Online", "Restoring", "11:00"),
+        ("Restoring", "Inaccessible", "11:00"),
+        ("Offline", "Offline", "13:00"),
+    ],
+)
+def test_any_other_database_is_waited_for(before, now, taken_at):
+    (finding,) = prove_migration(before, now, taken_at).findings
+    assert finding.message == f"1 of 2 databases are not recovered: mi1/new: it is {now}"
+
+
+def test_the_instance_of_a_restoring_database_must_still_be_switched():
+    lost_key = KEY.replace("target", "source")
+    (finding,) = prove_migration("Restoring", "Restoring", "11:00", lost_key).findings
+    assert finding.message.startswith("2 of 2 databases are not recovered")
+
+
+def test_an_incident_reads_no_canary_row():
+    ctx = context(
+        SimpleNamespace(sql=World(mi1=["pay"])),
+        inventory={"instances": [recorded("mi1", "pay")]},
+        values={"groups": [planned("mi1", "pay")], "watch_ms": 0},
+    )
+    incident = replace(ctx, run_class=RunClass.INCIDENT)
+    (finding,) = asyncio.run(REGISTRY.actions["proof.databases"].verify(incident)).findings
+    assert finding.message == "1 database is Online on the target's key"
+
+
+@pytest.mark.parametrize(
+    ("code", "passes", "says"),
+    [("AkvKeyTimeout", False, "can't reach the HSM"), ("TooManyRequests", True, "was not tested")],
+)
+def test_an_instance_whose_databases_were_never_down_must_reach_the_hsm(code, passes, says):
+    world = World(mi1=["pay"])
+    world.validation = KeyValidation.of_error(code)
+    databases = [{"name": "pay", "status": "Online"}]
+    member = {"id": f"{MI}/mi1", "protector": {"uri": KEY}, "databases": databases}
+    findings = prove(world, [{"members": [member]}], []).findings
+    assert all_hold(findings) is passes
+    assert says in findings[-1].message

@@ -51,7 +51,6 @@ def with_sales(**changes: Any) -> list[Any]:
         ("instances", [], "/s/mi", "/s/mi"),
         ("instances", [{**INSTANCE, "databases": []}], "/s/mi#databases", "/s/mi#databases"),
         ("instances", with_sales(retention=None), "", "/s/mi#databases#sales#retention"),
-        ("instances", with_sales(canary=None), *["/s/mi#databases#sales#canary"] * 2),
         ("consumers", [], "/s/disks", "/s/disks"),
         ("failover_groups", [], "/s/fog", "/s/fog"),
         ("standbys", [], "/s/standby", "/s/standby"),

@@ -1,0 +1,61 @@
+"""Find the databases that were restoring or offline before a loss, which no step waits for."""
+
+from __future__ import annotations
+
+from math import inf
+
+from drengine.actions.action import StepContext
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.model.cloud import Database
+from drengine.model.database_status import StatusHistory, is_online, why_not_awaited
+from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory
+from drengine.model.keep_known import last_read_at
+from drengine.model.known_inputs import given_object
+from drengine.model.times import instant_ms
+
+
+def why_out_of_service(
+    ctx: StepContext, instance_id: str, database: Database, planned_status: str = ""
+) -> str:
+    """Return why the run doesn't wait for a database to come online; empty if it does.
+
+    Parameters:
+        planned_status: its status when the plan was made; empty if the plan doesn't have it.
+    """
+    if is_online(database.status):
+        return ""
+    inventory = inventory_if_any(ctx)
+    loss_ms = _loss_ms(ctx)
+    read_at = last_read_at(inventory, instance_id, "databases")
+    # A status that was kept from an earlier day doesn't show the state just before the loss.
+    is_before_loss = read_at == inventory.get("taken_at")
+    is_created_since = False
+    if loss_ms is not None:
+        is_before_loss = is_before_loss and (instant_ms(read_at) or inf) <= loss_ms
+        is_created_since = (instant_ms(database.created) or 0) > loss_ms
+    history = StatusHistory(
+        now=database.status,
+        recorded=_recorded_status(inventory, instance_id, database.name),
+        is_before_loss=is_before_loss,
+        planned=planned_status,
+        is_created_since=is_created_since,
+    )
+    return why_not_awaited(history)
+
+
+def _loss_ms(ctx: StepContext) -> int | None:
+    """Return when the loss began; None in a run that follows no loss, such as a failback."""
+    recovery = given_object(ctx.plan, "recovery")  # only a follow-up run has one
+    return instant_ms(ctx.inputs.get("incident_at") or recovery.get("incident_at"))
+
+
+def _recorded_status(inventory: Inventory, instance_id: str, name: str) -> str:
+    """Return a database's status in the inventory; empty if that lacks the database."""
+    for instance in inventory.get("instances") or ():
+        if not is_same_id(instance["id"], instance_id):
+            continue
+        for database in instance.get("databases") or ():
+            if database["name"].lower() == name.lower():
+                return database.get("status") or "unknown"
+    return ""

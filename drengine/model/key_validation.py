@@ -1,0 +1,94 @@
+"""Interpret Azure's key validation, in which a managed instance tries to use a key.
+
+Nothing else shows that an instance can't reach its HSM: Microsoft documents that it then becomes
+unavailable, although its databases may not become `Inaccessible`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from drengine.model.findings import format_names
+
+_VALIDATE_ACTION: Final = "Microsoft.Sql/managedInstances/validateAzureKeyVaultEncryptionKey/action"
+
+NETWORK_CODES: Final = frozenset(
+    {
+        *("AkvKeyDNS", "AkvKeyTimeout", "AkvHostNotResolvingFromNode"),
+        *("AkvEndpointNotReachableFromNode", "AzureKeyVaultConnectionFailed"),
+        "AzureKeyVaultGenericConnectionError",
+    }
+)
+"""Codes with which SQL says that it does not reach the host of a key."""
+
+DENIED_CODES: Final = frozenset(
+    {
+        *("AzureKeyVaultMissingPermissions", "UmiMissingAkvPermissions"),
+        *("AkvKeyAccessDenied", "AkvKeyOperationNotAllowedByRBAC"),
+    }
+)
+"""Codes with which SQL says that its identity has no role on a key."""
+
+_FIREWALL_CODE: Final = "AkvKeyOperationNotAllowedByFirewall"
+_KEY_CODES: Final = frozenset({"AkvKeyDeleted", "AzureKeyVaultKeyDisabled"})
+_NO_IDENTITY_CODE: Final = "AzureKeyVaultNoServerIdentity"
+
+FAILURE_CODES: Final = (
+    NETWORK_CODES | DENIED_CODES | _KEY_CODES | {_FIREWALL_CODE, _NO_IDENTITY_CODE}
+)
+"""Codes that prove that an instance can't use its key.
+
+Any other error proves nothing. It may be about the request, or about a rule that applies only to a
+new key, such as purge protection.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyValidation:
+    """The result of a validation. If both attributes are empty, the instance can use the key.
+
+    Attributes:
+        failure: one of `FAILURE_CODES`, if the instance can't use the key.
+        why_untested: why there is no result.
+    """
+
+    failure: str = ""
+    why_untested: str = ""
+
+    @classmethod
+    def of_error(cls, code: str) -> KeyValidation:
+        """Return the result of a validation that ended with an error, whose code may be empty."""
+        if code in FAILURE_CODES:
+            return cls(failure=code)
+        if code == "AuthorizationFailed":
+            return cls(why_untested=f"this account lacks the permission {_VALIDATE_ACTION}")
+        return cls(why_untested=f"Azure's key validation gave no result ({code or 'no code'})")
+
+
+def describe_failure(code: str) -> str:
+    """Return a clause that says why an instance's validation has failed."""
+    if code in NETWORK_CODES:
+        return f"it can't reach the HSM (Azure's key validation reports {code})"
+    return f"it can't use its key (Azure's key validation reports {code})"
+
+
+def describe_untested(instances: Sequence[str], why: str) -> str:
+    """Return a clause that says which instances were not tested, and why."""
+    return f"the connection of {format_names(instances)} to the HSM was not tested, because {why}"
+
+
+def advise_on_failure(code: str, host: str) -> str:
+    """Return who must do what about a failed validation, as a clause. `host` is the HSM's."""
+    if code in NETWORK_CODES:
+        return (
+            f"network team: from its network {host} must resolve to the HSM's address, and port"
+            " 443 there be open: check the private DNS zone and its link, the network security"
+            " group and the routes"
+        )
+    if code == _FIREWALL_CODE:
+        return f"network team: let the instance through the firewall of {host}"
+    if code in _KEY_CODES:
+        return f"HSM administrator: check that the key version exists on {host}, and is enabled"
+    return "HSM administrator: check that the instance has an identity with a role on the key"
