@@ -6,10 +6,10 @@ The result is frozen in the plan.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.cached_reads import without_cached_responses
@@ -65,6 +65,8 @@ from drengine.model.lineage import (
     lineage_of,
     relative_of,
 )
+from drengine.model.shapes.backup import EmptyBackupSigns, PlannedBackup, PlannedLineage
+from drengine.model.shapes.documents import DomainDescription, InventorySummary
 from drengine.model.times import DAY_MS
 
 LATEST = "latest"
@@ -85,7 +87,7 @@ _BACKUPS_COMPARED: Final = 4
 """How many of the newest backups, and of the last backups of each day, are compared by size."""
 
 
-async def discover_backup(ctx: StepContext) -> dict[str, Any]:
+async def discover_backup(ctx: StepContext) -> PlannedBackup:
     """Choose the backup to restore, and return its facts for the plan.
 
     The parameter `folder` is a folder's name, or `latest` for the source's newest complete backup.
@@ -126,13 +128,16 @@ async def discover_backup(ctx: StepContext) -> dict[str, Any]:
             f"backup folder {folder!r} in {url} is empty or does not exist",
             hint=_newest_folders_hint(source, backups),
         )
-    facts |= _origin_facts(source, folder, backups, lineage)
-    if archived := archive_facts(blobs):
-        facts |= {**archived, "container": url}
+    facts = _with_origin(facts, source, backups, lineage)
+    if archived := archive_facts(blobs).get("archived"):
+        facts["archived"] = archived
+        facts["container"] = url
     if relative:
         facts[SHARED_KEY] = relative.evidence
     elif may_predate_keys(source, folder, (*backups.usable, *backups.set_aside), lineage):
-        facts |= await _empty_backup_facts(ctx, target, folder, inventory)
+        signs = await _find_signs_of_empty(ctx, target, folder, inventory)
+        if signs:
+            facts["may_be_empty"] = signs
     recorded = _find_recorded_backup(ctx, folder)
     facts["newer"] = sorted(set(_newer_folders(folder, backups)) - set(incomplete))
     if incomplete:
@@ -160,7 +165,7 @@ def _newer_folders(folder: str, backups: Backups) -> list[str]:
 
 async def _discover_unlisted_backup(
     ctx: StepContext, inventory: Inventory, lineage: Lineage, refusal: AzureError
-) -> dict[str, Any]:
+) -> PlannedBackup:
     """Return the facts of a named folder in a container that this machine can't list.
 
     The folder is checked only by its name and the inventory; the HSM checks its content.
@@ -196,7 +201,7 @@ async def _discover_unlisted_backup(
         newest = f" The inventory's newest is {backups.usable[0]}." if backups.usable else ""
         refusal.hint = NAME_THE_FOLDER + newest
         raise refusal
-    facts = unlisted_facts(folder) | _origin_facts(source, folder, backups, lineage)
+    facts = _with_origin(unlisted_facts(folder), source, backups, lineage)
     if relative := await _named_relative(ctx, inventory, lineage):
         facts[SHARED_KEY] = relative.evidence
     else:
@@ -297,20 +302,19 @@ async def _named_relative(
     return relative_of(folder, await _source_relatives(ctx, inventory), lineage.names(source))
 
 
-async def _empty_backup_facts(
+async def _find_signs_of_empty(
     ctx: StepContext, target: StorageTarget, folder: str, inventory: Inventory
-) -> dict[str, Any]:
-    """Return `may_be_empty` with the reasons, if a backup may be from before the HSM had keys.
+) -> EmptyBackupSigns | None:
+    """Return the reasons to suspect that a backup is from before the HSM had keys.
 
-    Rule H04 warns about it. The result is empty if nothing suggests that, or if the check takes
+    Rule H04 warns about it. The result is None if nothing suggests that, or if the check takes
     longer than `_DOUBT_SECONDS`.
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(_DOUBT_SECONDS):
             relatives = await _source_relatives(ctx, inventory)
-            if doubt := await why_may_be_empty(ctx.cloud, target, folder, relatives):
-                return {"may_be_empty": doubt}
-    return {}
+            return await why_may_be_empty(ctx.cloud, target, folder, relatives)
+    return None
 
 
 async def _source_lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
@@ -323,21 +327,25 @@ async def _source_lineage(ctx: StepContext, inventory: Inventory) -> Lineage:
     )
 
 
-async def discover_lineage(ctx: StepContext) -> dict[str, Any]:
+async def discover_lineage(ctx: StepContext) -> PlannedLineage:
     """Return the HSM's predecessors from the journals. Its own tag names only the last one."""
     recorded = ctx.past_lineage(str(ctx.values["hsm"]))
     return {LINEAGE: Lineage(recorded.successions).to_json()}
 
 
-def _origin_facts(source: str, folder: str, backups: Backups, lineage: Lineage) -> dict[str, Any]:
-    """Return the facts by which rule H04 judges a folder that is no ordinary backup of `source`.
+def _with_origin(
+    backup: PlannedBackup, source: str, backups: Backups, lineage: Lineage
+) -> PlannedBackup:
+    """Add the facts by which rule H04 judges a folder that is no ordinary backup of `source`.
 
     For another HSM's folder, that is the source's predecessors. The source's own folder is marked
     `restore_point` if it is from before the source got its current keys, and otherwise gets none.
     """
-    if not is_folder_of(source, folder):
-        return {LINEAGE: Lineage(lineage.successions).to_json()}
-    return {"restore_point": True} if folder in backups.set_aside else {}
+    if not is_folder_of(source, backup["folder"]):
+        return {**backup, LINEAGE: Lineage(lineage.successions).to_json()}
+    if backup["folder"] in backups.set_aside:
+        return {**backup, "restore_point": True}
+    return backup
 
 
 def _newest_folders_hint(source: str, backups: Backups) -> str:
@@ -449,7 +457,7 @@ def _find_recorded_backup(ctx: StepContext, folder: str) -> BackupEntry | None:
     return next((backup for backup in backups if backup["folder"] == folder), None)
 
 
-def _copied_from(recorded: BackupEntry, facts: Mapping[str, Any], contents: str, url: str) -> str:
+def _copied_from(recorded: BackupEntry, facts: PlannedBackup, contents: str, url: str) -> str:
     """Return the container from which a backup folder was copied, or refuse a changed folder.
 
     This is for a folder whose listing differs from the inventory's record. A copy in another
@@ -480,7 +488,7 @@ def _copied_from(recorded: BackupEntry, facts: Mapping[str, Any], contents: str,
     )
 
 
-async def discover_domain(ctx: StepContext) -> dict[str, Any]:
+async def discover_domain(ctx: StepContext) -> DomainDescription:
     """Return the quorum and custodians of a security-domain file, without decrypting it.
 
     Raises:
@@ -489,7 +497,7 @@ async def discover_domain(ctx: StepContext) -> dict[str, Any]:
     return describe_domain(ctx.objects.get_object(str(ctx.values["file"]["sha256"])))
 
 
-async def discover_inventory(ctx: StepContext) -> dict[str, Any]:
+async def discover_inventory(ctx: StepContext) -> InventorySummary:
     """Return a summary of an inventory file, so that a wrong file is refused before any step.
 
     Raises:

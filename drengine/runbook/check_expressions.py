@@ -39,7 +39,7 @@ MAX_EXPRESSION_TEXTS: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True)
-class _TextContext:
+class TextContext:
     """Where a text appears in a runbook, which decides what its expressions may refer to.
 
     Attributes:
@@ -86,7 +86,7 @@ def check_expressions(
         {step.id: step for step in runbook.steps},
     )
     count = 0
-    for context, text in _runbook_texts(runbook):
+    for context, text in runbook_texts(runbook):
         if "${" not in text and not context.is_single:
             continue
         count += 1
@@ -106,7 +106,7 @@ def check_comparisons(runbook: Runbook, problems: Problems) -> None:
 
     An example is an input that is compared with a text that isn't one of its `choices`.
     """
-    texts = ((context, text) for context, text in _runbook_texts(runbook) if "${" in text)
+    texts = ((context, text) for context, text in runbook_texts(runbook) if "${" in text)
     for context, text in islice(texts, MAX_EXPRESSION_TEXTS):
         with suppress(ExpressionError):  # `check_expressions` reports it
             parts = (part for part in parse_template(text) if not isinstance(part, str))
@@ -204,34 +204,34 @@ def expression_texts(step: Step) -> list[str]:
     return [text for _, text in _step_texts(step, ())]
 
 
-def _runbook_texts(runbook: Runbook) -> Iterator[tuple[_TextContext, str]]:
+def runbook_texts(runbook: Runbook) -> Iterator[tuple[TextContext, str]]:
     """Yield each text of the discoveries and steps that may contain expressions, with its place."""
     for discovery in runbook.discovery:
         path: Path = ("discovery", discovery.name)
         for text_path, text in walk_texts(discovery.with_, (*path, "with")):
-            yield _TextContext(text_path, at_plan_time=True), text
+            yield TextContext(text_path, at_plan_time=True), text
         if discovery.when is not None:
-            yield _TextContext((*path, "when"), at_plan_time=True, is_single=True), discovery.when
+            yield TextContext((*path, "when"), at_plan_time=True, is_single=True), discovery.when
     for index, step in enumerate(runbook.steps):
         yield from _step_texts(step, ("steps", index))
 
 
-def _step_texts(step: Step, path: Path) -> Iterator[tuple[_TextContext, str]]:
+def _step_texts(step: Step, path: Path) -> Iterator[tuple[TextContext, str]]:
     """Yield each text of a step that may contain expressions, with its place.
 
     Only the texts in `with` can use the step's loop variable.
     """
     variable = step.foreach.variable if step.foreach else ""
     for text_path, text in walk_texts(step.with_, (*path, "with")):
-        yield _TextContext(text_path, step, variable), text
+        yield TextContext(text_path, step, variable), text
     if step.when is not None:
-        yield _TextContext((*path, "when"), step, is_single=True), step.when
+        yield TextContext((*path, "when"), step, is_single=True), step.when
     if step.irreversible is not None:
-        yield _TextContext((*path, "irreversible"), step, is_single=True), step.irreversible
+        yield TextContext((*path, "irreversible"), step, is_single=True), step.irreversible
     if step.foreach:
         # With `found_by`, an earlier step lists the items during the run.
         are_items_planned = step.foreach.found_by is None
-        context = _TextContext(
+        context = TextContext(
             (*path, "foreach", "in"), step, at_plan_time=are_items_planned, is_single=True
         )
         yield context, step.foreach.items
@@ -239,16 +239,16 @@ def _step_texts(step: Step, path: Path) -> Iterator[tuple[_TextContext, str]]:
             count = getattr(step.foreach, name)
             if isinstance(count, str):
                 text_path = (*path, "foreach", name)
-                yield _TextContext(text_path, step, at_plan_time=True, is_single=True), count
+                yield TextContext(text_path, step, at_plan_time=True, is_single=True), count
     if step.delivery:
         for key, text in step.delivery.expects.items():
-            yield _TextContext((*path, "delivery", "expects", key), step), text
-        yield _TextContext((*path, "delivery", "ask"), step), step.delivery.ask
+            yield TextContext((*path, "delivery", "expects", key), step), text
+        yield TextContext((*path, "delivery", "ask"), step), step.delivery.ask
     if step.gate:
-        yield _TextContext((*path, "gate", "ask"), step), step.gate.ask
+        yield TextContext((*path, "gate", "ask"), step), step.gate.ask
 
 
-def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: Problems) -> None:
+def _check_text(context: TextContext, text: str, names: _KnownNames, problems: Problems) -> None:
     """Report a text's syntax error, and each reference that is invalid where the text appears.
 
     A text that must be a single expression is also reported if it isn't one, or if it is a literal
@@ -272,7 +272,7 @@ def _check_text(context: _TextContext, text: str, names: _KnownNames, problems: 
         _check_boolean(context, text, problems)
 
 
-def _check_boolean(context: _TextContext, text: str, problems: Problems) -> None:
+def _check_boolean(context: TextContext, text: str, problems: Problems) -> None:
     """Report an expression that is only a literal, unless that is true or false."""
     node = parse_template(text)[0]
     if isinstance(node, Literal) and not isinstance(node.value, bool):
@@ -280,7 +280,7 @@ def _check_boolean(context: _TextContext, text: str, problems: Problems) -> None
 
 
 def _reference_problem(
-    reference: tuple[str, ...], context: _TextContext, names: _KnownNames
+    reference: tuple[str, ...], context: TextContext, names: _KnownNames
 ) -> str:
     """Return why a reference is invalid at this place; empty if it is valid."""
     root, segments = reference[0], reference[1:]
@@ -311,7 +311,7 @@ def _unknown_name_problem(
     )
 
 
-def _run_problem(name: str, context: _TextContext) -> str:
+def _run_problem(name: str, context: TextContext) -> str:
     """Return why `run.NAME` is invalid at this place; empty if it is valid."""
     if name not in RUN_NAMES:
         return f"a run has no {quote_text(name)}{did_you_mean(name, RUN_NAMES)}"
@@ -320,7 +320,7 @@ def _run_problem(name: str, context: _TextContext) -> str:
     return ""
 
 
-def _step_problem(segments: tuple[str, ...], context: _TextContext, names: _KnownNames) -> str:
+def _step_problem(segments: tuple[str, ...], context: TextContext, names: _KnownNames) -> str:
     """Return why a reference to a step's output is invalid at this place; empty if it is valid.
 
     `segments` is the reference without its leading `steps`. That step must be certain to be done

@@ -277,7 +277,7 @@ def _look_up_index(node: Reference, position: int, index: int, value: Json) -> J
         raise _missing_name_error(node, position, value)
     if index >= len(value):
         raise ExpressionError(
-            f"`{_format_path(node, position)}` has {len(value)} items, there is no [{index}]",
+            f"`{format_path(node, position)}` has {len(value)} items, there is no [{index}]",
             column=node.at + 1,
             missing=True,
         )
@@ -290,7 +290,7 @@ def _missing_name_error(node: Reference, position: int, value: Json) -> Expressi
     The error's `missing` is true, so that `coalesce` may skip it, if `value` is an object or null.
     """
     segment = node.segments[position]
-    parent_path = _format_path(node, position)
+    parent_path = format_path(node, position)
     if not isinstance(value, Mapping):
         # null is an absence that a runbook may foresee; a scalar is a mistake in the path.
         message = f"`{parent_path}` is {kind_of(value)}, it has nothing called `{segment}`"
@@ -302,7 +302,7 @@ def _missing_name_error(node: Reference, position: int, value: Json) -> Expressi
     )
 
 
-def _format_path(node: Reference, count: int) -> str:
+def format_path(node: Reference, count: int) -> str:
     """Return the first `count` segments of a reference as they are written."""
     path = ""
     for segment in node.segments[:count]:

@@ -55,6 +55,7 @@ from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationSt
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.backup import PlannedBackup
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 
 _AT_ONCE: Final = 24
@@ -84,7 +85,7 @@ async def read_existing_hsm(ctx: StepContext) -> HsmResource:
     return hsm
 
 
-async def resolve_backup(ctx: StepContext) -> dict[str, Any]:
+async def resolve_backup(ctx: StepContext) -> PlannedBackup:
     """Find the backup folder that a plan restores, and return its facts.
 
     With the parameter `restored_at` or `restored_by`, `latest` means the last backup before that
@@ -98,7 +99,7 @@ async def resolve_backup(ctx: StepContext) -> dict[str, Any]:
     return await discover_backup(ctx)
 
 
-async def discover_backup_before_restore(ctx: StepContext) -> dict[str, Any]:
+async def discover_backup_before_restore(ctx: StepContext) -> PlannedBackup:
     """Find the backup of an HSM that was taken before a restore into it.
 
     The journal of the run that restored names that backup. Without such a run, it is the newest

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.key_use.key_users import find_users, with_roles_of
@@ -39,22 +39,20 @@ from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.known_inputs import as_names
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
+from drengine.model.shapes.recovery import PlannedChanges
 
 ADD_REGION: Final = "drengine explain mhsm-region-extend"
 
 
-async def discover_consumers(ctx: StepContext) -> dict[str, Any]:
+async def discover_consumers(ctx: StepContext) -> PlannedConsumers:
     """Find the consumers of an HSM's keys, except managed instances, and plan their switch.
 
     With an inventory and without the parameter `changes`, only its subscriptions and the session's
     are searched; the run searches the rest of the tenant later. With `changes`, only the consumers
     that it lists are switched, and nothing is searched if it lists none.
 
-    Returns:
-        `switched`: the consumers that the run will switch, in order.
-        `after_region`: those that it switches after adding their region to the HSM.
-        `people`: those that are a manual task, with the reason and the command.
-        `unread`: the scopes that could not be searched. They don't stop the plan.
+    A scope that can't be searched doesn't stop the plan.
 
     Raises:
         InputError: `first` has a name that no consumer has.
@@ -175,7 +173,7 @@ def _ids_to_switch(ctx: StepContext) -> set[str] | None:
 
     The result is None without that parameter. Every consumer may be switched then.
     """
-    changes: Any = ctx.values.get("changes")
+    changes: PlannedChanges | None = ctx.values.get("changes")
     if changes is None:
         return None
     return {
@@ -230,7 +228,7 @@ def _refuse_unknown_names(first: Sequence[str], names: Sequence[str]) -> None:
         )
 
 
-def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[dict[str, Any]]:
+def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[SwitchedConsumer]:
     """Return the consumers for the plan, in the order of their switch and with unique names.
 
     Those named in `first` come first, in that order, then those tagged as first, then the others by
@@ -244,7 +242,7 @@ def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[
 
     name_counts = Counter(consumer.name.lower() for consumer in switched)
     used_names: set[str] = set()
-    ordered = []
+    ordered: list[SwitchedConsumer] = []
     for consumer in sorted(switched, key=sort_key):
         name = consumer.name
         if name_counts[name.lower()] > 1:
@@ -252,14 +250,15 @@ def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[
         while name.lower() in used_names:
             name += "-2"
         used_names.add(name.lower())
-        row = {
+        row: SwitchedConsumer = {
+            **cast("SwitchedConsumer", consumer.to_json()),
             "principals": list(consumer.principals),
             "linked": list(consumer.linked),
             "name": name,
             "keys": [instance_key_name(consumer.key_uri)],
             "first": consumer.first or consumer.name.lower() in first,
         }
-        ordered.append({**consumer.to_json(), **row})
+        ordered.append(row)
     return ordered
 
 
@@ -269,7 +268,7 @@ def describe_manual_switch(
     target: NamedHsm | None,
     regions: set[str],
     lost_region: str = "",
-) -> dict[str, Any]:
+) -> ManualSwitch:
     """Describe a consumer that the run doesn't switch: why not, and the command for a person.
 
     If it already has the target's key address and only lacks the HSM in its region, the command is
@@ -277,7 +276,7 @@ def describe_manual_switch(
     """
     kind = kind_of(consumer.type)
     kid = key_on(consumer.key_uri, target.host if target else "TARGET")
-    row = {
+    row: ManualSwitch = {
         "id": consumer.id,
         "name": consumer.name,
         "kind": kind.title,

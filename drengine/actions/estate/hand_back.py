@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -47,6 +47,8 @@ from drengine.model.gather import each, gather
 from drengine.model.inventory import Inventory
 from drengine.model.lineage import PREDECESSOR_TAG
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.documents import TerraformResource
+from drengine.model.shapes.recovery import EarlierLoss
 from drengine.shell import command
 
 T = TypeVar("T")
@@ -97,7 +99,7 @@ _CHECK_TEXT: Final = (
 )
 
 
-async def discover_addresses(ctx: StepContext) -> list[dict[str, str]]:
+async def discover_addresses(ctx: StepContext) -> list[TerraformResource]:
     """Return the resources of a Terraform state that may belong to the HSMs.
 
     Only their addresses and ids go into the plan; the file isn't stored.
@@ -112,10 +114,15 @@ async def discover_addresses(ctx: StepContext) -> list[dict[str, str]]:
     except InputFileError as error:
         raise InputFileError(f"reading {path}: {error.message}", hint=error.hint) from None
     names = [str(ctx.values[name]).lower() for name in ("source_hsm", "target_hsm")]
-    earlier_losses: Any = ctx.values.get("earlier") or ()
+    earlier_losses: Sequence[EarlierLoss] = ctx.values.get("earlier") or ()
     names += [str(loss["hsm"]).lower() for loss in earlier_losses]
     return [
-        asdict(resource)
+        {
+            "address": resource.address,
+            "type": resource.type,
+            "id": resource.id,
+            "grant": resource.grant,
+        }
         for resource in resources
         if resource.type in _BESIDE_THE_HSM or any(name in resource.id.lower() for name in names)
     ]

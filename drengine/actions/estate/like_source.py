@@ -15,18 +15,11 @@ from drengine.model.catalogue import Parameter
 from drengine.model.extensions import DiagnosticSetting
 from drengine.model.gather import each
 from drengine.model.resources import join_commands
+from drengine.model.shapes.placement import LikeSource
 
 
-async def discover_like_source(ctx: StepContext) -> dict[str, Any]:
-    """Plan which of the source's identities a new HSM gets, and its soft-delete retention.
-
-    Returns:
-        `identities`: the recorded user-assigned identities that it gets, other than the one for the
-            backup storage.
-        `left_out`: those that it doesn't get, each with the reason.
-        `retention`: the source's retention in days; None if no valid one is recorded.
-        `has_diagnostics`: whether the source had diagnostic settings.
-    """
+async def discover_like_source(ctx: StepContext) -> LikeSource:
+    """Plan which of the source's identities a new HSM gets, and its soft-delete retention."""
     values: Any = ctx.values
     inventory = read_inventory(ctx.objects, values["inventory"]) if values.get("inventory") else {}
     recorded = (inventory.get("hsm") or {}).get("identities")

@@ -45,6 +45,7 @@ from drengine.model.ids import group_id, group_of, region_key
 from drengine.model.inventory import HsmEntry, Inventory
 from drengine.model.keep_known import is_kept
 from drengine.model.resources import Next, join_commands
+from drengine.model.shapes.network import Firewall, LeftOutEndpoint, PlannedNetwork
 
 _GROUP_NOT_FOUND: Final = "ResourceGroupNotFound"
 _TIMEOUT_SECONDS: Final = 20.0
@@ -66,25 +67,22 @@ class _PlannedEndpoint:
     old_address: str | None = None
     free_addresses: int | None = None
 
-    def left_out(self, hsm_id: str) -> dict[str, Any]:
+    def left_out(self, hsm_id: str) -> LeftOutEndpoint:
         """Return the endpoint as the plan lists it under `left_out`, with its commands."""
         commands = commands_for(hsm_id, self.endpoint)
         return {
             "id": self.endpoint.id,
             "why": self.why,
             "commands": commands,
-            "endpoint": self.endpoint.to_json(),
+            "endpoint": endpoint_entry(self.endpoint),
         }
 
 
-async def discover_network(ctx: StepContext) -> dict[str, Any]:
+async def discover_network(ctx: StepContext) -> PlannedNetwork:
     """Plan the firewall and the private endpoints of the target HSM.
 
     Each endpoint of the source gets a successor. It is `left_out` if its region is lost, its subnet
-    is gone, or the old endpoint can't be read. `firewall` has the rules of a private source, and is
-    None if the target doesn't inherit them. `first_endpoints` are those through which this machine
-    most likely reaches the HSM. `deletes_early` says whether an undelete may first delete the
-    disconnected old endpoints.
+    is gone, or the old endpoint can't be read.
 
     Raises:
         InputError: the HSM's firewall doesn't accept one of the operator's addresses.
@@ -155,12 +153,15 @@ async def discover_network(ctx: StepContext) -> dict[str, Any]:
     ]
     # If the undelete fails, the next plan must not need the old endpoints to read them.
     deletes_early = bool(endpoints) and all(old in in_inventory for old in recorded)
+    addresses = await _plan_addresses(ctx, recorded, planned, order=endpoints)
     return {
         "id": hsm_id,
         "firewall": firewall,
-        "endpoints": [endpoint.to_json() for endpoint in endpoints],
+        "endpoints": [endpoint_entry(endpoint) for endpoint in endpoints],
         "replaced": _replaced_addresses(planned),
-        **await _plan_addresses(ctx, recorded, planned, order=endpoints),
+        "predecessors": addresses.predecessors,
+        "without_address": addresses.without_address,
+        "deletes_predecessor": addresses.deletes_predecessor,
         "left_out": [new.left_out(hsm_id) for new in planned if new.why],
         "left_to_people": why_manual,
         "has_public_path": is_public_path_chosen or has_ip_rules,
@@ -229,12 +230,21 @@ async def _read_subnet_of(ctx: StepContext, endpoint_id: str) -> str:
     return subnet_in(document) if document else ""
 
 
+@dataclass(frozen=True, slots=True)
+class _AddressPlan:
+    """Which endpoints get an address. `PlannedNetwork` describes the fields."""
+
+    predecessors: dict[str, str]
+    without_address: dict[str, int]
+    deletes_predecessor: list[str]
+
+
 async def _plan_addresses(
     ctx: StepContext,
     recorded: Sequence[Endpoint],
     planned: Sequence[_PlannedEndpoint],
     order: Sequence[Endpoint],
-) -> dict[str, Any]:
+) -> _AddressPlan:
     """Find the endpoints whose subnet has no free address, and which can reuse an old address.
 
     An old endpoint is deleted to free its address only if it is Disconnected. Then it can't work
@@ -243,11 +253,6 @@ async def _plan_addresses(
     Parameters:
         recorded, planned: the old endpoints and their successors, in the same order.
         order: the endpoints in the order of their creation, in which they take the free addresses.
-
-    Returns:
-        `predecessors`: new id -> old id, for the endpoints whose name changes.
-        `without_address`: the id of each endpoint that doesn't fit -> its subnet's free addresses.
-        `deletes_predecessor`: the ids of those among them whose old endpoint is deleted first.
     """
     predecessors = {
         new.endpoint.id: old.id
@@ -270,11 +275,7 @@ async def _plan_addresses(
             old, _ = await try_read(ctx.cloud.resources.get(old_id))
             if old is not None and is_disconnected_in(old, endpoint.subnet):
                 deletes_predecessor.append(endpoint.id)
-    return {
-        "predecessors": predecessors,
-        "without_address": without_address,
-        "deletes_predecessor": deletes_predecessor,
-    }
+    return _AddressPlan(predecessors, without_address, deletes_predecessor)
 
 
 async def _find_resolved_endpoints(
@@ -424,7 +425,7 @@ async def _is_group_gone(ctx: StepContext, resource: str) -> bool:
     return False
 
 
-def _inherited_firewall(source: HsmEntry, values: Mapping[str, Any]) -> dict[str, Any] | None:
+def _inherited_firewall(source: HsmEntry, values: Mapping[str, Any]) -> Firewall | None:
     """Return the firewall rules that the target inherits from a private source, with default Deny.
 
     The result is None if the source was public, or if the parameters choose other rules:

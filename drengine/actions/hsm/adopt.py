@@ -6,10 +6,10 @@ anyone else who has them could read the restored keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Literal
 
 from drengine.actions.action import (
     Absent,
@@ -46,6 +46,7 @@ from drengine.model.findings import block, ok
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import domain_digest
 from drengine.model.run import StepStatus
+from drengine.model.shapes.placement import AbandonedHsm
 from drengine.model.times import utc_seconds
 from drengine.rules.target import INSTEAD_OF_ADOPTING, UNKNOWN_ADMINISTRATORS, UNKNOWN_DOMAIN
 from drengine.shell import command
@@ -53,7 +54,7 @@ from drengine.shell import command
 _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")
 
 
-async def discover_abandoned(ctx: StepContext) -> dict[str, Any]:
+async def discover_abandoned(ctx: StepContext) -> AbandonedHsm:
     """Return what the journal of an ended run proves about the HSM that the run left behind.
 
     Raises:
@@ -139,7 +140,7 @@ def _run_problems(ctx: StepContext, past: PastRun) -> Iterator[tuple[str, str]]:
         )
 
 
-def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
+def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> AbandonedHsm:
     """Return the record of the HSM that an earlier run left, with which it is compared later.
 
     `administrators` are those that the run asked for, and its own principal. `domain` is the
@@ -150,18 +151,19 @@ def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> dict[str, Any]:
     state = past.state
     inputs = state.first_record["inputs"]
     admins = [*(inputs.get("admins") or ()), state.principal]
-    record: dict[str, Any] = {
+    record: AbandonedHsm = {
         "id": hsm.id,
         "created_at": hsm.created_at,
         "domain": "",
         "administrators": sorted({str(admin).lower() for admin in admins}),
-        **(past.plan.get("abandoned") or {}),
+        "run": str(state.run),
+        "ended": f"{state.status} at {utc_seconds(state.finished_ms or 0)}",
     }
+    if adopted := past.plan.get("abandoned"):
+        record = {**adopted, "run": record["run"], "ended": record["ended"]}
     upload = past.by_action.get("securitydomain.upload")
     if was_sent(upload) and not upload.marked_by:
         record["domain"] = domain_digest(inputs, past.plan)
-    record["run"] = str(state.run)
-    record["ended"] = f"{state.status} at {utc_seconds(state.finished_ms or 0)}"
     return record
 
 
@@ -182,9 +184,7 @@ def _origin_problems(ctx: StepContext, past: PastRun, hsm: HsmResource) -> Itera
         yield "another host has taken that run over, and may still drive it"
 
 
-async def _hsm_problems(
-    ctx: StepContext, abandoned: Mapping[str, Any], hsm: HsmResource
-) -> list[str]:
+async def _hsm_problems(ctx: StepContext, abandoned: AbandonedHsm, hsm: HsmResource) -> list[str]:
     """Return how the HSM differs from its record, and why it doesn't suit this run's inputs.
 
     This compares its id and creation time, its state, whether it has a security domain, who has a
@@ -251,7 +251,7 @@ class AdoptHsm(UpdateTarget):
         instead: the advice to show if another run uses the HSM.
     """
 
-    found_as: ClassVar[str] = "abandoned"
+    found_as: ClassVar[Literal["abandoned", "original"]] = "abandoned"
     instead: ClassVar[str] = INSTEAD_OF_ADOPTING
 
     async def probe(self, ctx: StepContext) -> ProbeResult:

@@ -7,7 +7,6 @@ and those that only the source has after it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -30,6 +29,8 @@ from drengine.model.follow_up import protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.groups import PlannedFailover, PlannedGroup
+from drengine.model.shapes.placement import OriginalHsm
 from drengine.model.standby import standby_of
 from drengine.model.times import instant_ms
 from drengine.shell import command
@@ -38,27 +39,21 @@ _AT_ONCE: Final = 8
 """How many keys have their versions listed at once. It is low because the HSM is in production."""
 
 
-async def discover_original(ctx: StepContext) -> dict[str, Any]:
-    """Find the HSM to fail back to, and the failover groups that fail back with it.
-
-    Returns:
-        `alive`: whether the HSM exists. If it doesn't, `id` is the one that a new HSM will get.
-        `uri`, `created_at`, and `run`: the value of its run tag, or None.
-        `failovers`: the failover groups with an instance in that region, which becomes the primary
-            without loss of data.
-    """
+async def discover_original(ctx: StepContext) -> OriginalHsm:
+    """Find the HSM to fail back to, and the failover groups that fail back with it, without data loss."""
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     live = (await find_hsm(ctx, hsm.name)).live
     resource_group = str(ctx.values["resource_group"])
     if not resource_group.startswith("/"):
         resource_group = f"/subscriptions/{ctx.where.subscription}/resourceGroups/{resource_group}"
     new_id = f"{resource_group}/providers/Microsoft.KeyVault/managedHSMs/{hsm.name}"
-    failovers = [
+    groups: list[PlannedGroup] = ctx.values["groups"]
+    failovers: list[PlannedFailover] = [
         {**group, "to": ctx.values["location"], "data_loss": False}
-        for group in ctx.values["groups"]
+        for group in groups
         if group.get("failover_group") and _has_member_in(str(ctx.values["location"]), group)
     ]
-    original = {
+    original: OriginalHsm = {
         "alive": False,
         "id": new_id,
         "uri": hsm.uri,
@@ -67,13 +62,16 @@ async def discover_original(ctx: StepContext) -> dict[str, Any]:
         "failovers": failovers,
     }
     if live is not None:
-        original.update(
-            alive=True, id=live.id, created_at=live.created_at, run=live.tags.get(RUN_TAG)
-        )
+        original |= {
+            "alive": True,
+            "id": live.id,
+            "created_at": live.created_at,
+            "run": live.tags.get(RUN_TAG),
+        }
     return original
 
 
-def _has_member_in(region: str, group: Mapping[str, Any]) -> bool:
+def _has_member_in(region: str, group: PlannedGroup) -> bool:
     regions = {region_key(str(member["location"])) for member in group["members"]}
     return region_key(region) in regions
 
@@ -85,7 +83,7 @@ async def observe_original(ctx: StepContext) -> dict[str, Any]:
     `is_newer` says that it was created after the production HSM. `without_identity` names those of
     the two that lack the identity for the backup storage.
     """
-    planned: Mapping[str, Any] = ctx.plan["original"]
+    planned = ctx.plan["original"]
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
     production = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
@@ -126,7 +124,7 @@ def _reaches_storage(ctx: StepContext, hsm: HsmResource) -> bool:
     return not identity or identity in map(str.lower, hsm.identities)
 
 
-def _original_problems(ctx: StepContext, planned: Mapping[str, Any], hsm: HsmResource) -> list[str]:
+def _original_problems(ctx: StepContext, planned: OriginalHsm, hsm: HsmResource) -> list[str]:
     """Return why an existing HSM is not the planned one, or can't be restored into."""
     problems = []
     group = str(ctx.inputs["resource_group"])

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from shlex import quote
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import (
     Absent,
@@ -32,6 +32,7 @@ from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_id, region_key
 from drengine.model.inventory import HsmEntry
 from drengine.model.resources import Change, Next
+from drengine.model.shapes.network import Firewall, NetworkAcls
 from drengine.shell import command, subscription_option
 
 _RULE: Final = "network-as-inventory"
@@ -319,7 +320,7 @@ def is_private_hsm(hsm: HsmEntry) -> bool:
     return is_denied or str(hsm.get("public_access")).lower() == "disabled"
 
 
-def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
+def recorded_rules(hsm: HsmEntry) -> Firewall:
     """Return `networkAcls` and `publicNetworkAccess` of an HSM's inventory entry, for a request.
 
     Only known fields are copied. A missing setting gets Azure's default, and a missing list of
@@ -332,7 +333,10 @@ def recorded_rules(hsm: HsmEntry) -> dict[str, Any]:
     for name, field in _RULE_LISTS.items():
         if network.get(name) is not None:
             acls[name] = [{field: str(rule.get(field, ""))} for rule in network[name]]
-    return {"networkAcls": acls, "publicNetworkAccess": hsm.get("public_access", "Enabled")}
+    return {
+        "networkAcls": cast("NetworkAcls", acls),
+        "publicNetworkAccess": hsm.get("public_access", "Enabled"),
+    }
 
 
 def _final_rules(ctx: StepContext) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from drengine.model.catalogue import Parameter
 from drengine.model.cloud import HsmResource, NewHsm
 from drengine.model.findings import Findings, warn
 from drengine.model.ids import group_of
+from drengine.model.shapes.placement import PolicyDemands
 from drengine.runbook.expressions import resolve
 from drengine.runbook.step_values import typed_values
 
@@ -52,7 +53,7 @@ async def policies_requiring(cloud: Cloud, new: NewHsm, changed: NewHsm) -> list
     return []
 
 
-async def discover_policies(ctx: StepContext) -> dict[str, Any]:
+async def discover_policies(ctx: StepContext) -> PolicyDemands:
     """Find the Azure Policy assignments that allow the new HSM only with purge protection.
 
     If the policies can't be read, the result says that none requires it.

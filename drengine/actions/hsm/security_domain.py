@@ -45,6 +45,7 @@ from drengine.model.cloud import (
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.resources import Next, join_commands
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.documents import CustodianCertificate, NewCustodians
 from drengine.shell import command, subscription_option
 
 if TYPE_CHECKING:
@@ -428,7 +429,7 @@ def _custodians_and_quorum(ctx: StepContext) -> tuple[list[bytes], int]:
     return new_domain.check_custodians(new_domain.certificates_in(bundle), required), required
 
 
-async def observe_custodians(ctx: StepContext) -> dict[str, Any]:
+async def observe_custodians(ctx: StepContext) -> NewCustodians:
     """Return the new custodians and their quorum, to which the approval of a rekey is bound."""
     bundle_file: Any = ctx.inputs["custodians"]
     bundle = ctx.objects.get_object(str(bundle_file["sha256"]))
@@ -439,7 +440,7 @@ async def observe_custodians(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def discover_custodians(ctx: StepContext) -> dict[str, Any]:
+async def discover_custodians(ctx: StepContext) -> NewCustodians:
     """Return the new custodians while planning, so that the plan refuses a wrong file.
 
     Raises:
@@ -449,7 +450,7 @@ async def discover_custodians(ctx: StepContext) -> dict[str, Any]:
     return await observe_custodians(replace(ctx, inputs=inputs))
 
 
-def _describe_custodians(certificates: list[bytes], required: int) -> list[dict[str, str]]:
+def _describe_custodians(certificates: list[bytes], required: int) -> list[CustodianCertificate]:
     """Return subject and x5t#S256 of each certificate, after checking the quorum."""
     from drengine.ceremony.crypto.certificates import load_certificate, subject_of, thumbprint_of  # noqa: PLC0415 - only for this observation
 

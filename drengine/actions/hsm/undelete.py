@@ -35,6 +35,7 @@ from drengine.model.cloud import DeletedHsm, HsmResource, HsmTrace, Operation
 from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.placement import PlannedUndelete
 from drengine.model.times import HOUR_MS, instant_ms, utc_text
 from drengine.shell import command, subscription_option
 
@@ -55,7 +56,7 @@ async def _trace_target(ctx: StepContext) -> HsmTrace:
     return await find_hsm(ctx, ctx.target.name, resource_id, region)
 
 
-async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
+async def discover_deleted(ctx: StepContext) -> PlannedUndelete:
     """Find a soft-deleted HSM, and read from the activity log who deleted it.
 
     The result is frozen in the plan: log entries arrive late, and one that appeared while people
@@ -73,8 +74,13 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
             hint=f"Check the name, then plan again once it can be read: {trace.why_unknown}",
         )
     if deleted is None and live is not None and ctx.run_class is RunClass.TABLETOP:
-        place = {"location": live.location, "resource_group": group_of(live.id)}
-        return {"name": live.name, **place, "deleted_by": "", "unread": ""}
+        return {
+            "name": live.name,
+            "location": live.location,
+            "resource_group": group_of(live.id),
+            "deleted_by": "",
+            "unread": "",
+        }
     if deleted is None and live is not None:
         raise InputError(
             f"{live.name} is not deleted: it is {live.provisioning_state}; nothing was sent",
@@ -89,8 +95,17 @@ async def discover_deleted(ctx: StepContext) -> dict[str, Any]:
             hint=f"Soft-deleted here: {others}. {_REBUILD_ADVICE}",
         )
     who, unread = await _who_deleted(ctx, deleted)
-    group = group_of(deleted.hsm_id)
-    return {**deleted.to_json(), "resource_group": group, "deleted_by": who, "unread": unread}
+    return {
+        "name": deleted.name,
+        "location": deleted.location,
+        "deletion_date": deleted.deletion_date,
+        "scheduled_purge_date": deleted.scheduled_purge_date,
+        "purge_protection": deleted.purge_protection,
+        "hsm_id": deleted.hsm_id,
+        "resource_group": group_of(deleted.hsm_id),
+        "deleted_by": who,
+        "unread": unread,
+    }
 
 
 async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]:

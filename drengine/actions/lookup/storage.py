@@ -24,6 +24,7 @@ from drengine.model.cloud import BlobItem, StorageAccount, StorageTarget
 from drengine.model.ids import region_key
 from drengine.model.runbook import RunClass
 from drengine.model.secret import USER_DELEGATION, Secret
+from drengine.model.shapes.backup import BackupListing, PlannedBackup
 from drengine.model.times import DAY_MS, HOUR_MS, utc_seconds, utc_text
 from drengine.shell import command
 
@@ -292,20 +293,21 @@ async def folder_blobs(ctx: StepContext, folder: str) -> Sequence[BlobItem]:
     return await ctx.cloud.storage.list_blobs(await storage_of(ctx), f"{folder}/")
 
 
-def facts_of_folder(folder: str, blobs: Sequence[BlobItem]) -> dict[str, Any]:
+def facts_of_folder(folder: str, blobs: Sequence[BlobItem]) -> PlannedBackup:
     """Return the count, size and digest of a folder's blobs, and the time in the folder's name."""
-    return {"folder": folder, **listing_facts(blobs), **_time_facts(folder)}
+    return {**_name_facts(folder), **listing_facts(blobs)}
 
 
-def unlisted_facts(folder: str) -> dict[str, Any]:
+def unlisted_facts(folder: str) -> PlannedBackup:
     """Return what is known of a backup folder that can't be listed."""
-    return {"folder": folder, UNLISTED: True, **_time_facts(folder)}
+    return {**_name_facts(folder), UNLISTED: True}
 
 
-def _time_facts(folder: str) -> dict[str, Any]:
-    """Return the time in a backup folder's name, in milliseconds and as text, if it has one."""
+def _name_facts(folder: str) -> PlannedBackup:
+    """Return a backup folder's name, and the time in that name if it has one."""
     taken_ms = folder_time_ms(folder)
-    return {"taken_at_ms": taken_ms, "taken_at": "" if taken_ms is None else utc_text(taken_ms)}
+    taken_at = "" if taken_ms is None else utc_text(taken_ms)
+    return {"folder": folder, "taken_at_ms": taken_ms, "taken_at": taken_at}
 
 
 def archive_facts(blobs: Sequence[BlobItem]) -> dict[str, int]:
@@ -322,7 +324,7 @@ def contents_digest(blobs: Sequence[BlobItem]) -> str:
     return digest([[blob.name, blob.size] for blob in blobs])
 
 
-def listing_facts(blobs: Sequence[BlobItem]) -> dict[str, Any]:
+def listing_facts(blobs: Sequence[BlobItem]) -> BackupListing:
     """Return the number of blobs, their total size, and a digest of names, sizes and ETags."""
     listing = [[blob.name, blob.size, blob.etag] for blob in blobs]
     return {

@@ -44,6 +44,7 @@ from drengine.model.ids import region_key
 from drengine.model.known_inputs import KnownValues
 from drengine.model.resources import Change, Next
 from drengine.model.run import PROVED_BY_USE, WORK_LEFT, StepStatus
+from drengine.model.shapes.regions import SecondRegion
 from drengine.model.standby import MONTHLY_COST
 from drengine.rules.regions import EXCLUDED_REGIONS, extendable
 from drengine.shell import command, subscription_option
@@ -330,8 +331,8 @@ async def region_changes(ctx: StepContext) -> list[Change]:
             remedy = command("az keyvault region list --hsm-name {}", hsm.name)
             remedy += subscription_option(hsm.resource_group)
         return [replace(change, why=f"{region} is {state}", commands=(remedy,))]
-    planned: Any = ctx.plan.get("second_region") or {}
-    region, reasons = await _choose_second_region(ctx, planned.get("lost") or ())
+    planned = ctx.plan.get("second_region")
+    region, reasons = await _choose_second_region(ctx, planned["lost"] if planned else ())
     impossible = (region_key(hsm.location), *EXCLUDED_REGIONS)
     candidates = (candidate for candidate in recorded if candidate not in impossible)
     extend_command = command(
@@ -366,7 +367,7 @@ def _compare_ready_region(ctx: StepContext, change: Change, region: str) -> Chan
     return replace(change, why=why, commands=(PROVE_REGION.manual(ctx),))
 
 
-async def discover_second_region(ctx: StepContext) -> dict[str, Any]:
+async def discover_second_region(ctx: StepContext) -> SecondRegion:
     """Find the `region` to add again, and the regions that the recovery treated as `lost`.
 
     `region` is empty if the inventory shows no second region, or if none of its regions can be
@@ -378,10 +379,11 @@ async def discover_second_region(ctx: StepContext) -> dict[str, Any]:
     if not recorded:
         return {"region": "", "lost": []}
     recovery = ctx.past_run(str(values["run"]))
-    failover: Any = recovery.plan.get("lost") or {}
+    failover = recovery.plan.get("lost")
+    failed_over_from = [failover["region"]] if failover else []
     recovery_inputs = recovery.state.first_record["inputs"]
     # An HSM in two regions is written off only if neither of them responds.
-    regions = recorded if recovery_inputs.get("written_off") else [failover.get("region")]
+    regions = recorded if recovery_inputs.get("written_off") else failed_over_from
     lost = sorted(filter(None, regions))
     region, _ = await _choose_second_region(hsm_ctx, lost)
     return {"region": region, "lost": lost}

@@ -6,7 +6,6 @@ planned if both instances are in sync. Otherwise it is forced, and unreplicated 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
@@ -17,29 +16,19 @@ from drengine.model.catalogue import Needs, Parameter
 from drengine.model.cloud import FailoverGroup, find_named
 from drengine.model.gather import each
 from drengine.model.ids import region_key
+from drengine.model.shapes.groups import GroupMember, PlannedFailover, PlannedGroup, StoppedInstance
+from drengine.model.shapes.regions import RegionLoss
 
 
-def _is_in(region: str, member: Mapping[str, Any]) -> bool:
+def _is_in(region: str, member: GroupMember | StoppedInstance) -> bool:
     return region_key(str(member["location"])) == region
 
 
-async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
-    """Sort the groups of an HSM by what the loss of a region means for them.
-
-    Returns:
-        A dict with these keys, besides `region`:
-        `hit`: whether the HSM was in that region, too.
-        `uri`: the HSM's address.
-        `failovers`: the groups that fail over, each with the region `to` and with `data_loss`.
-        `forced`: the names of the groups that may lose data.
-        `living`: all groups, without their lost members.
-        `instances`: the names of the lost instances.
-        `alone`: the lost instances that have no partner in another region.
-        `copies`: the names of the groups that lost only their secondary.
-    """
+async def discover_lost_region(ctx: StepContext) -> RegionLoss:
+    """Sort the groups of an HSM by what the loss of a region means for them."""
     region = region_key(str(ctx.values["region"]))
-    groups = ctx.values["groups"]
-    surviving_groups = []
+    groups: list[PlannedGroup] = ctx.values["groups"]
+    surviving_groups: list[PlannedGroup] = []
     lost_alone = []
     split_groups = []  # failover groups that lost one member, each with the other member's region
     for group in groups:
@@ -61,9 +50,11 @@ async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
         else:
             failovers.append(_plan_failover(ctx, group, other_region, view))
 
-    members = [member for group in groups for member in group["members"]]
+    members: list[GroupMember | StoppedInstance] = [
+        member for group in groups for member in group["members"]
+    ]
     # A stopped instance has no partner, and can't be started in a region that is lost.
-    stopped = ctx.values.get("stopped") or ()
+    stopped: list[StoppedInstance] = ctx.values.get("stopped") or []
     lost_alone += [str(instance["name"]) for instance in stopped if _is_in(region, instance)]
     members += stopped
     return {
@@ -80,8 +71,8 @@ async def discover_lost_region(ctx: StepContext) -> dict[str, Any]:
 
 
 def _plan_failover(
-    ctx: StepContext, group: Mapping[str, Any], region: str, view: FailoverGroup
-) -> dict[str, Any]:
+    ctx: StepContext, group: PlannedGroup, region: str, view: FailoverGroup
+) -> PlannedFailover:
     """Return a planned group with its failover to `region`.
 
     `data_loss` makes it a forced failover. It is set if the group isn't in sync, or with `forced`.

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.key_use.instances import (
@@ -33,6 +33,7 @@ from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import InstanceEntry
 from drengine.model.key_users import InstanceWithKeys, KeyUsers
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.groups import GroupMember, MissingPartner, PlannedGroup, StoppedInstance
 from drengine.model.stopped import start_command
 from drengine.shell import command
 
@@ -41,7 +42,7 @@ _MAX_LATE_GROUPS_BYTES: Final = 256 * 1024
 """The groups are part of one journal record, whose size is limited."""
 
 
-async def discover_groups(ctx: StepContext) -> list[dict[str, Any]]:
+async def discover_groups(ctx: StepContext) -> list[PlannedGroup]:
     """Find every running instance that uses keys of an HSM, by failover group or alone.
 
     The groups are ordered by name. Each has its members with their current roles, databases and
@@ -66,7 +67,7 @@ async def discover_groups(ctx: StepContext) -> list[dict[str, Any]]:
     return await describe_groups(ctx, users, written_off)
 
 
-async def discover_stopped(ctx: StepContext) -> list[dict[str, str]]:
+async def discover_stopped(ctx: StepContext) -> list[StoppedInstance]:
     """Find the stopped instances that use the HSM. The plan names them, and doesn't touch them."""
     search = await _search_users(ctx, as_names(ctx.values.get("written_off")))
     only = ctx.values.get("only")
@@ -86,7 +87,7 @@ async def discover_stopped(ctx: StepContext) -> list[dict[str, str]]:
 
 async def describe_groups(
     ctx: StepContext, search: KeyUsers, written_off: Sequence[str]
-) -> list[dict[str, Any]]:
+) -> list[PlannedGroup]:
     """Return the instances that a search found, by failover group or alone, with their partners.
 
     Each entry of the result is a "group" of the plan, which becomes one child run.
@@ -111,16 +112,16 @@ async def describe_groups(
     groups, paired = _pair_members(failover_groups, members)
     for key, member in members.items():
         if key not in paired:
-            missing_partner = _describe_missing_partner(key, failover_groups, written_off)
-            groups.append(
-                {**_describe_standalone(member), **read_errors.get(key, {}), **missing_partner}
-            )
+            group = _describe_standalone(member)
+            if key in read_errors:
+                group["unread"] = read_errors[key]
+            groups.append(_with_missing_partner(group, failover_groups, written_off))
     return sorted(_make_names_unique(groups), key=lambda group: str(group["name"]))
 
 
 async def _read_users(
     ctx: StepContext, search: KeyUsers, listed: Mapping[str, Instance]
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, GroupMember]:
     """Return the plan's member for each instance that uses the HSM, by id in lower case.
 
     An instance that can't be read may use it too. It is included, with the error in `unread`, if it
@@ -138,7 +139,7 @@ async def _read_users(
 
 
 def _find_missing_partners(
-    groups: Sequence[FailoverGroup], members: Mapping[str, Any], written_off: Sequence[str]
+    groups: Sequence[FailoverGroup], members: Mapping[str, GroupMember], written_off: Sequence[str]
 ) -> dict[str, str]:
     """Return the partners of `members` that are neither among them nor written off.
 
@@ -202,8 +203,8 @@ def _refuse_stopped(instances: Sequence[Instance]) -> None:
 
 
 def _limit_to_named(
-    members: Mapping[str, dict[str, Any]], only: Sequence[str]
-) -> dict[str, dict[str, Any]]:
+    members: Mapping[str, GroupMember], only: Sequence[str]
+) -> dict[str, GroupMember]:
     """Return the members that `only` names.
 
     Raises:
@@ -226,10 +227,10 @@ def _limit_to_named(
 
 async def _read_failover_groups(
     ctx: StepContext, instances: Sequence[Instance]
-) -> tuple[list[FailoverGroup], dict[str, dict[str, str]]]:
+) -> tuple[list[FailoverGroup], dict[str, str]]:
     """Return the failover groups of the instances, and the errors of the reads that failed.
 
-    The errors are `{"unread": message}` by instance id in lower case. Both regions show a group,
+    The errors are messages by instance id in lower case. Both regions show a group,
     so if one can't be read, the other may still report it.
     """
     by_place: dict[tuple[str, str], list[Instance]] = {}
@@ -239,27 +240,27 @@ async def _read_failover_groups(
 
     async def read_place(
         neighbors: Sequence[Instance],
-    ) -> tuple[Sequence[FailoverGroup], dict[str, Any]]:
+    ) -> tuple[Sequence[FailoverGroup], dict[str, str]]:
         try:
             return await ctx.cloud.sql.failover_groups(neighbors), {}
         except AzureError as error:
-            return (), {instance.id.lower(): {"unread": error.message} for instance in neighbors}
+            return (), {instance.id.lower(): error.message for instance in neighbors}
 
     groups: dict[str, FailoverGroup] = {}
-    unread: dict[str, dict[str, str]] = {}
+    unread: dict[str, str] = {}
     for views, errors in await each(read_place, by_place.values()):
         groups |= {view.id.lower(): view for view in views}
         unread |= errors
     return [groups[key] for key in sorted(groups)], unread
 
 
-def _make_names_unique(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _make_names_unique(groups: Sequence[PlannedGroup]) -> list[PlannedGroup]:
     """Append the primary's name to the name of each failover group that shares its name.
 
     Each group becomes a child run with the group's name. Names of instances are unique in Azure.
     """
     name_counts = Counter(str(group["name"]).lower() for group in groups)
-    renamed = []
+    renamed: list[PlannedGroup] = []
     for group in groups:
         if group["failover_group"] and name_counts[str(group["name"]).lower()] > 1:
             renamed.append({**group, "name": f"{group['name']}-{group['members'][0]['name']}"})
@@ -305,15 +306,11 @@ def _lower_case_ids(group: FailoverGroup) -> tuple[str, str]:
     return group.primary.lower(), group.secondary.lower()
 
 
-def _describe_missing_partner(
-    instance: str, groups: Sequence[FailoverGroup], written_off: Sequence[str]
-) -> dict[str, Any]:
-    """Describe the failover partner of an instance that is switched alone; empty if it has none.
-
-    The result has one key: `written_off` if the partner was declared permanently lost, and
-    otherwise `elsewhere`, which means that it is unreachable. In its value, `role` is the role of
-    `instance` itself. `instance` is an id in lower case.
-    """
+def _with_missing_partner(
+    alone: PlannedGroup, groups: Sequence[FailoverGroup], written_off: Sequence[str]
+) -> PlannedGroup:
+    """Return the group of an instance that is switched alone, with its failover partner if any."""
+    instance = alone["id"].lower()
     for group in groups:
         primary, secondary = _lower_case_ids(group)
         if instance == primary:
@@ -322,14 +319,16 @@ def _describe_missing_partner(
             role, partner = SECONDARY, group.primary
         else:
             continue
-        reason = "written_off" if is_among(partner, written_off) else "elsewhere"
-        return {reason: {"failover_group": group.name, "role": role, "partner": partner}}
-    return {}
+        missing: MissingPartner = {"failover_group": group.name, "role": role, "partner": partner}
+        if is_among(partner, written_off):
+            return {**alone, "written_off": missing}
+        return {**alone, "elsewhere": missing}
+    return alone
 
 
 async def _read_partner(
     ctx: StepContext, partner: str, instance: Instance | None
-) -> dict[str, Any] | None:
+) -> GroupMember | None:
     """Return a failover partner as a member of the plan, whichever HSM it uses.
 
     `instance` is the partner as the search listed it, or None to read it by its id, `partner`. The
@@ -348,17 +347,15 @@ async def _read_partner(
         return _describe_unreadable(instance, error) if instance else None
 
 
-def _describe_unreadable(instance: Instance, error: AzureError) -> dict[str, Any]:
+def _describe_unreadable(instance: Instance, error: AzureError) -> GroupMember:
     """Return the plan's member for an instance that can't be read, with the error in `unread`.
 
     Its databases, keys and protector are empty, although it may use a key of the HSM.
     """
-    protector = {"uri": "", "auto_rotation": False, "moves": False}
-    unknown = {"databases": [], "keys": [], "protector": protector, "unread": error.message}
-    return {**_describe_instance(instance), **unknown}
+    return {**_describe_instance(instance), "unread": error.message}
 
 
-async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> dict[str, Any]:
+async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> GroupMember:
     """Return an instance as a member of the plan, with its databases and its keys of the HSM.
 
     The protector's `moves` says whether it is on the HSM, and so is to be switched. If the
@@ -384,8 +381,8 @@ async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> dict[str, An
     }
 
 
-def _describe_instance(instance: Instance) -> dict[str, Any]:
-    """Return the basic fields of a plan's member. `_describe_pair` replaces the default role."""
+def _describe_instance(instance: Instance) -> GroupMember:
+    """Return a plan's member without databases and keys. `_describe_pair` replaces its role."""
     return {
         "id": instance.id,
         "name": instance.name,
@@ -395,17 +392,20 @@ def _describe_instance(instance: Instance) -> dict[str, Any]:
         "fqdn": instance.fqdn,
         "principals": list(instance.principals),
         "role": "Standalone",
+        "databases": [],
+        "keys": [],
+        "protector": {"uri": "", "auto_rotation": False, "moves": False},
     }
 
 
 def _pair_members(
-    groups: Sequence[FailoverGroup], members: Mapping[str, dict[str, Any]]
-) -> tuple[list[dict[str, Any]], set[str]]:
+    groups: Sequence[FailoverGroup], members: Mapping[str, GroupMember]
+) -> tuple[list[PlannedGroup], set[str]]:
     """Return a plan's group for each failover group whose two instances are both in `members`.
 
     The second result has the ids of those instances, in lower case.
     """
-    pairs: list[dict[str, Any]] = []
+    pairs: list[PlannedGroup] = []
     paired: set[str] = set()
     for group in groups:
         pair = _lower_case_ids(group)
@@ -418,35 +418,31 @@ def _pair_members(
 
 
 def _describe_pair(
-    group: FailoverGroup, primary: dict[str, Any], secondary: dict[str, Any]
-) -> dict[str, Any]:
+    group: FailoverGroup, primary: GroupMember, secondary: GroupMember
+) -> PlannedGroup:
     """Return the plan's group for a failover group; it has `unread` if a member is unreadable."""
-    return {
+    pair: PlannedGroup = {
         "name": group.name,
         "id": f"fog:{group.name}",
         "failover_group": {"name": group.name, "resource_group": group.resource_group},
         "members": [{**primary, "role": PRIMARY}, {**secondary, "role": SECONDARY}],
-        **_first_read_error(primary, secondary),
     }
+    return _with_read_error(pair)
 
 
-def _describe_standalone(member: dict[str, Any]) -> dict[str, Any]:
+def _describe_standalone(member: GroupMember) -> PlannedGroup:
     """Return the plan's group for an instance that is switched without a partner."""
-    return {
-        "name": member["name"],
-        "id": member["id"],
-        "failover_group": None,
-        "members": [member],
-        **_first_read_error(member),
-    }
+    return _with_read_error(
+        {"name": member["name"], "id": member["id"], "failover_group": None, "members": [member]}
+    )
 
 
-def _first_read_error(*members: Mapping[str, Any]) -> dict[str, str]:
-    """Return `{"unread": message}` for the first unreadable member; empty if all were read."""
-    for member in members:
+def _with_read_error(group: PlannedGroup) -> PlannedGroup:
+    """Return a group with the error of its first unreadable member, if it has one, in `unread`."""
+    for member in group["members"]:
         if "unread" in member:
-            return {"unread": member["unread"]}
-    return {}
+            return {**group, "unread": member["unread"]}
+    return group
 
 
 class FindLateGroups(ReadAction):
@@ -491,18 +487,18 @@ class FindLateGroups(ReadAction):
         return command("az graph query -q {}   # needs the az extension resource-graph", query)
 
 
-def _member_ids(group: Mapping[str, Any]) -> set[str]:
+def _member_ids(group: PlannedGroup) -> set[str]:
     return {str(member["id"]).lower() for member in group["members"]}
 
 
-def _can_switch(group: Mapping[str, Any], excluded: Collection[str]) -> bool:
+def _can_switch(group: PlannedGroup, excluded: Collection[str]) -> bool:
     """Whether a group was read, has no member in `excluded`, and has a protector on the HSM."""
     if "unread" in group or not _member_ids(group).isdisjoint(excluded):
         return False
     return any(member["protector"]["moves"] for member in group["members"])
 
 
-def _fit_record(groups: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _fit_record(groups: Sequence[PlannedGroup]) -> list[PlannedGroup]:
     """Return the first groups, as many as fit into one journal record."""
     fitting, size = [], 0
     for group in groups:

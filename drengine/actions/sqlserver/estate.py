@@ -10,6 +10,7 @@ from typing import Any, Final
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.errors import InputFileError, RunbookError
 from drengine.model.catalogue import Parameter
+from drengine.model.shapes.documents import SqlServerInstance, SqlServerInstances
 from drengine.runbook.suggest import did_you_mean
 from drengine.runbook.yaml import parse_yaml
 from drengine.text import UnknownEncoding, decode_text
@@ -41,7 +42,7 @@ _NAME_EXAMPLES: Final = {
 }
 
 
-async def discover_instances(ctx: StepContext) -> dict[str, Any]:
+async def discover_instances(ctx: StepContext) -> SqlServerInstances:
     """Return the file's instances: secondary replicas under `first`, all others under `then`.
 
     Raises:
@@ -89,13 +90,13 @@ def _parse_rows(data: bytes, path: str) -> list[Any]:
     return rows
 
 
-def group_by_instance(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
+def group_by_instance(rows: Iterable[Any], path: str) -> list[SqlServerInstance]:
     """Combine the rows into instances, each with all its credentials and keys.
 
     Raises:
         InputFileError: there is no row, or rows are invalid. The message names the first 20.
     """
-    instances: dict[str, dict[str, Any]] = {}
+    instances: dict[str, SqlServerInstance] = {}
     problems: list[str] = []
     for number, row in enumerate(rows, 1):
         columns = _read_columns(row)
@@ -104,7 +105,7 @@ def group_by_instance(rows: Iterable[Any], path: str) -> list[dict[str, Any]]:
             continue
         server, kind = columns["instance"], columns["kind"]
         name = re.sub(r"[^A-Za-z0-9._-]", "-", server)
-        first_entry = {
+        first_entry: SqlServerInstance = {
             "name": name,
             "instance": server,
             "kind": kind,

@@ -28,6 +28,7 @@ from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import lineage_of
 from drengine.model.resources import Change, Next
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.standby import OldStandby
 from drengine.model.standby import (
     MONTHLY_COST,
     OF_TAG,
@@ -393,7 +394,7 @@ async def standby_changes(ctx: StepContext) -> list[Change]:
     return changes + manual_tasks[built_count:]
 
 
-async def discover_old_standby(ctx: StepContext) -> dict[str, Any]:
+async def discover_old_standby(ctx: StepContext) -> OldStandby:
     """Find the standby that the run attaches and refreshes; its `name` is empty without one."""
     values: Any = ctx.values
     ctx = replace(ctx, inputs=KnownValues(values["inputs"]), plan={"recovery": values["recovery"]})

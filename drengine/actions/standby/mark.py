@@ -39,12 +39,13 @@ from drengine.model.findings import block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
 from drengine.model.run import WORK_LEFT
+from drengine.model.shapes.standby import PlannedStandby
 from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command, subscription_option
 
 
-async def discover_standby(ctx: StepContext) -> dict[str, Any]:
+async def discover_standby(ctx: StepContext) -> PlannedStandby:
     """Find the standby by its name, so that a wrong one is refused before anything else.
 
     Raises:
@@ -72,14 +73,14 @@ async def discover_standby(ctx: StepContext) -> dict[str, Any]:
             f"Its standby is {others[0].name}." if others else _no_standby_hint(ctx, source, hsms)
         )
         raise InputError(f"{name} {problem}; nothing was sent", hint=hint)
-    discovery: dict[str, Any] = {
+    discovery: PlannedStandby = {
         "id": hsm.id,
         "uri": hsm.uri,
         "location": hsm.location,
         "refreshed_at": standby.refreshed_at,
     }
     if ctx.values.get("source_lost"):
-        discovery.update(source_lost=True, state=standby.state)
+        discovery |= {"source_lost": True, "state": standby.state}
     return discovery
 
 

@@ -7,7 +7,7 @@ keys, so that either instance can open the databases.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -28,8 +28,15 @@ from drengine.model.key_properties import (
     properties_of,
     unknown_properties,
 )
+from drengine.model.shapes.vaults import (
+    PlannedVault,
+    PlannedVaultPair,
+    VaultGroup,
+    VaultGroupMember,
+)
 
-FIRST, SECOND = "first", "second"
+FIRST: Final = "first"
+SECOND: Final = "second"
 ABSENT: Final = "absent"
 EQUAL: Final = "equal"
 DELETED: Final = "deleted"
@@ -140,12 +147,8 @@ async def validity_of(cloud: Cloud, vaults: Sequence[Vault], key: str) -> int | 
     return None
 
 
-async def discover_pair(ctx: StepContext) -> dict[str, Any]:
+async def discover_pair(ctx: StepContext) -> PlannedVaultPair:
     """Find two vaults, a failover group, and the keys that the group uses from the first vault.
-
-    In the result, `key` is the name of the primary's protector, `keys` adds the other keys that are
-    linked from the first vault, and `new_key` is empty unless the run rotates to a new key. A
-    rotation adds what `_plan_new_key` returns.
 
     Raises:
         InputError: a vault or the group doesn't exist, both names are the same vault, `new_key` is
@@ -172,8 +175,8 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     _check_new_key_name(new_key, max(len(first.name), len(second.name)))
     group = await _read_group(ctx, str(ctx.values["failover_group"]))
     for member in group["members"]:
-        regional = vault_in((first, second), member["location"])
-        member["vault"] = regional.uri if regional else ""
+        if regional := vault_in((first, second), member["location"]):
+            member["vault"] = regional.uri
     linked = {uri for member in group["members"] for uri in member["linked"] if holds(first, uri)}
     primary = next(member for member in group["members"] if member["role"] == PRIMARY)
     protector = str(primary["protector"]["uri"])
@@ -187,7 +190,7 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
     # Report a missing permission to read the keys now, before people are asked to approve.
     readable = [vault for vault in (first, second) if _is_in_own_tenant(ctx, vault)]
     await gather(*(ctx.cloud.vaults.versions(vault, key) for vault in readable))
-    plan = {
+    plan: PlannedVaultPair = {
         FIRST: _describe_for_plan(first),
         SECOND: _describe_for_plan(second),
         "group": group,
@@ -196,28 +199,27 @@ async def discover_pair(ctx: StepContext) -> dict[str, Any]:
         "new_key": new_key,
         "validity_seconds": await validity_of(ctx.cloud, readable, key) if new_key else None,
     }
-    if new_key:
-        plan |= await _plan_new_key(ctx, readable, group["members"])
-    return plan
+    return await _with_new_key(ctx, readable, plan) if new_key else plan
 
 
-async def _plan_new_key(
-    ctx: StepContext, vaults: Sequence[Vault], members: Sequence[Mapping[str, Any]]
-) -> dict[str, Any]:
-    """Return the `operations` of the new key and, if its type and size are known, a `replacement`.
+async def _with_new_key(
+    ctx: StepContext, vaults: Sequence[Vault], plan: PlannedVaultPair
+) -> PlannedVaultPair:
+    """Add the `operations` of the new key and, if its type and size are known, a `replacement`.
 
     The new key permits what SQL needs, and of the other operations those that every protector has.
 
     Raises:
         InputError: a default would make the new key weaker than a protector.
     """
-    uris = [str(member["protector"]["uri"]) for member in members if member["protector"]["uri"]]
+    members = plan["group"]["members"]
+    uris = [member["protector"]["uri"] for member in members if member["protector"]["uri"]]
     protectors = await each(partial(_read_protector, ctx, vaults), uris)
     old_keys = list({protector["name"]: protector for protector in protectors}.values())
     inherited = _INHERITED_OPERATIONS.intersection(*(old["operations"] for old in old_keys))
     operations = sorted(WRAP_OPERATIONS | inherited)
     if not ctx.values.get("key_type") or not ctx.values.get("key_size"):
-        return {"operations": operations}
+        return {**plan, "operations": operations}
     new: KeyProperties = {
         "name": str(ctx.values["new_key"]),
         "kind": str(ctx.values["key_type"]),
@@ -231,7 +233,7 @@ async def _plan_new_key(
         in_standard_vault = any(holds(vault, uri) and not vault.premium for vault in vaults)
         _refuse_weaker_default(old, new, defaulted, in_standard_vault=in_standard_vault)
     replacement: KeyReplacement = {"new": new, "old": old_keys}
-    return {"operations": operations, "replacement": replacement}
+    return {**plan, "operations": operations, "replacement": replacement}
 
 
 async def _read_protector(ctx: StepContext, vaults: Sequence[Vault], uri: str) -> KeyProperties:
@@ -276,7 +278,7 @@ def _refuse_weaker_default(
         )
 
 
-def _describe_for_plan(vault: Vault) -> dict[str, Any]:
+def _describe_for_plan(vault: Vault) -> PlannedVault:
     """Return what the plan stores of a vault: enough for the commands that do a step manually."""
     return {"id": vault.id, "name": vault.name, "uri": vault.uri, "uses_roles": vault.uses_roles}
 
@@ -331,7 +333,7 @@ async def _find_group(ctx: StepContext, name: str, instances: Sequence[Instance]
     )
 
 
-async def _read_group(ctx: StepContext, name: str) -> dict[str, Any]:
+async def _read_group(ctx: StepContext, name: str) -> VaultGroup:
     """Return a failover group as `sqlmi.groups` does, with the keys that each member has linked.
 
     Raises:
@@ -361,7 +363,7 @@ async def _read_group(ctx: StepContext, name: str) -> dict[str, Any]:
     }
 
 
-async def _read_member(ctx: StepContext, role: str, instance: Instance) -> dict[str, Any]:
+async def _read_member(ctx: StepContext, role: str, instance: Instance) -> VaultGroupMember:
     sql = ctx.cloud.sql
     rows, protector, databases = await gather(
         sql.keys(instance.id), sql.protector(instance.id), sql.databases(instance.id)
@@ -376,6 +378,7 @@ async def _read_member(ctx: StepContext, role: str, instance: Instance) -> dict[
         "databases": [{"name": database.name, "status": database.status} for database in databases],
         "linked": sorted(row.uri for row in rows if row.uri),
         "protector": {"uri": protector.uri, "auto_rotation": protector.auto_rotation},
+        "vault": "",
     }
 
 
@@ -388,7 +391,7 @@ async def observe_pair(ctx: StepContext) -> dict[str, Any]:
         GuardError: a vault is gone.
     """
     pair, geographies = await gather(read_vault_pair(ctx), ctx.cloud.subscription.geographies())
-    planned: Mapping[str, Any] = ctx.plan["pair"]
+    planned = ctx.plan["pair"]
     is_readable = all(_is_in_own_tenant(ctx, vault) for vault in pair)
     vaults = [
         {
@@ -410,7 +413,7 @@ async def observe_pair(ctx: StepContext) -> dict[str, Any]:
     return facts
 
 
-def _describe_member(member: Mapping[str, Any], pair: tuple[Vault, Vault]) -> dict[str, Any]:
+def _describe_member(member: VaultGroupMember, pair: tuple[Vault, Vault]) -> dict[str, Any]:
     """Return an instance's role and protector as planned, and the vault in its region."""
     vault = vault_in(pair, member["location"])
     return {

@@ -12,7 +12,7 @@ import hashlib
 import json
 import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.encoding import (
@@ -22,6 +22,7 @@ from drengine.ceremony.documents.encoding import (
     parse_jwe,
 )
 from drengine.errors import CeremonyError, DomainError, InputFileError
+from drengine.model.shapes.documents import DomainDescription
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -87,7 +88,7 @@ def parse_security_domain(data: bytes) -> SecurityDomain:
         ) from None
 
 
-def describe_domain(data: bytes) -> dict[str, Any]:
+def describe_domain(data: bytes) -> DomainDescription:
     """Return digest, quorum and thumbprints of a security domain, from its file or description.
 
     The description is public, and is enough to plan a recovery.

@@ -22,6 +22,14 @@ class EmptyBackupSigns(TypedDict):
     instead: str
 
 
+class BackupListing(TypedDict):
+    """The number of a folder's blobs, their bytes, and a digest of names, sizes and ETags."""
+
+    blobs: int
+    size: int
+    digest: str
+
+
 class PlannedBackup(TypedDict):
     """The backup folder that the plan restores.
 

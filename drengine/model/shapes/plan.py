@@ -7,6 +7,7 @@ from typing import TypedDict, cast
 from drengine.model.canonical import JsonObject
 from drengine.model.shapes.backup import PlannedBackup, PlannedLineage
 from drengine.model.shapes.consumers import PlannedConsumers
+from drengine.model.shapes.declared_loss import DeclaredLoss
 from drengine.model.shapes.documents import (
     DomainDescription,
     InventorySummary,
@@ -42,6 +43,7 @@ class Discovered(TypedDict, total=False):
     backup: PlannedBackup
     changes: PlannedChanges
     consumers: PlannedConsumers
+    declared: DeclaredLoss
     deleted: PlannedUndelete
     domain: DomainDescription
     groups: list[PlannedGroup]
