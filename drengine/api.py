@@ -1,4 +1,4 @@
-"""Export the public API for the actions, facts and rules of other packages.
+"""Export the public API for the actions, facts, discoveries and rules of other packages.
 
 These names are stable; any other module may change with each version. The manual's page on
 runbooks explains them, and `docs/example` is a package that uses them.
@@ -8,6 +8,7 @@ from drengine.actions.action import (
     Absent,
     Action,
     Busy,
+    DiscoverySpec,
     FactSpec,
     Kept,
     Present,
@@ -26,6 +27,7 @@ __all__ = [
     "Action",
     "ActionSpec",
     "Busy",
+    "DiscoverySpec",
     "DrError",
     "FactSpec",
     "Finding",

@@ -47,6 +47,7 @@ from drengine.model.lineage import Lineage
 from drengine.model.run import RunState, StepState
 from drengine.model.runbook import RunClass
 from drengine.model.secret import Secret
+from drengine.model.shapes.members import result_shape
 from drengine.rules.contract import Rule, RuleContext
 from drengine.shell import command
 
@@ -487,11 +488,17 @@ class DiscoverySpec:
 
     Attributes:
         source: its name in a runbook's `discovery`.
+        read: its return annotation declares the shape of the result: a `TypedDict`, or a list of
+            them. `validate` then checks the members that a runbook reads, and `explain` lists them.
     """
 
     source: str
     read: Discoverer
     parameters: tuple[Parameter, ...] = ()
+
+    def resolve_shape(self) -> object:
+        """Return the type of the result; `Any` if the function declares none."""
+        return result_shape(self.read)
 
 
 class DeliveryCheck(Protocol):

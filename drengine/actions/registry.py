@@ -134,17 +134,19 @@ ROLES: Final = frozenset(
 
 ACTIONS_GROUP: Final = "drengine.actions"
 FACTS_GROUP: Final = "drengine.facts"
+DISCOVERIES_GROUP: Final = "drengine.discoveries"
 RULES_GROUP: Final = "drengine.rules"
 _WRONG_KIND: Final = {
     ACTIONS_GROUP: "not an Action",
     FACTS_GROUP: "no function",
+    DISCOVERIES_GROUP: "not a DiscoverySpec",
     RULES_GROUP: "not a Rule",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class OtherPackages:
-    """The actions, facts and rules that other packages provide.
+    """The actions, facts, discoveries and rules that other packages provide.
 
     Attributes:
         unusable: name -> why it was left out.
@@ -153,6 +155,7 @@ class OtherPackages:
 
     actions: dict[str, Action] = field(default_factory=dict)
     facts: dict[str, FactSpec] = field(default_factory=dict)
+    discoveries: dict[str, DiscoverySpec] = field(default_factory=dict)
     rules: dict[str, Rule] = field(default_factory=dict)
     unusable: dict[str, str] = field(default_factory=dict)
     packages: dict[str, str] = field(default_factory=dict)
@@ -164,7 +167,7 @@ class OtherPackages:
 
 
 def load_others(taken: Collection[str]) -> OtherPackages:
-    """Load the actions, facts and rules that other packages provide as entry points.
+    """Load the actions, facts, discoveries and rules that other packages provide as entry points.
 
     One that fails to load, is invalid, or has a name in `taken` (drengine's own names) raises no
     error. It is listed in the result's `unusable`.
@@ -173,6 +176,7 @@ def load_others(taken: Collection[str]) -> OtherPackages:
     loaded_by_group: tuple[tuple[str, dict[str, Any]], ...] = (
         (ACTIONS_GROUP, others.actions),
         (FACTS_GROUP, others.facts),
+        (DISCOVERIES_GROUP, others.discoveries),
         (RULES_GROUP, others.rules),
     )
     installed = entry_points()  # once: it reads a file of every installed package
@@ -212,6 +216,8 @@ def _why_unusable(entry_point: EntryPoint, extension: object) -> str:
         own_name = extension.name
     elif entry_point.group == ACTIONS_GROUP and isinstance(extension, Action):
         own_name = extension.spec.name
+    elif entry_point.group == DISCOVERIES_GROUP and isinstance(extension, DiscoverySpec):
+        own_name = extension.source
     elif entry_point.group == RULES_GROUP and isinstance(extension, Rule):
         own_name = extension.id
     else:
@@ -237,16 +243,18 @@ _DISCOVERIES: Final[dict[str, DiscoverySpec]] = {
     discovery_spec.source: discovery_spec for discovery_spec in _collect_exports("DISCOVERIES")
 }
 
-OTHERS: Final = load_others({*_ACTIONS, *_FACTS, *RULES})
+OTHERS: Final = load_others({*_ACTIONS, *_FACTS, *_DISCOVERIES, *RULES})
 """What other installed packages add."""
 
 _ALL_FACTS: Final = {**_FACTS, **OTHERS.facts}
+
+ALL_DISCOVERIES: Final = {**_DISCOVERIES, **OTHERS.discoveries}
 
 REGISTRY: Final = Registry(
     actions={**_ACTIONS, **OTHERS.actions},
     rules={**RULES, **OTHERS.rules},
     observers={name: fact.read for name, fact in _ALL_FACTS.items()},
-    discoverers={source: discovery_spec.read for source, discovery_spec in _DISCOVERIES.items()},
+    discoverers={source: spec.read for source, spec in ALL_DISCOVERIES.items()},
     deliveries={
         "restore_blob": security_domain.check_restore_blob,
         "file": check_file,
@@ -279,14 +287,14 @@ def _optional_input_readers() -> dict[str, frozenset[str]]:
     return {name: frozenset(names) for name, names in readers.items()}
 
 
-_DISCOVERY_PARAMETERS: Final = {source: spec.parameters for source, spec in _DISCOVERIES.items()}
 _RULE_FACTS: Final = {name: rule.needs for name, rule in REGISTRY.rules.items()}
 
 CATALOGUE: Final = Catalogue(
     actions=REGISTRY.specs,
     rules=frozenset(REGISTRY.rules),
     observations=frozenset(REGISTRY.observers),
-    discoveries=_DISCOVERY_PARAMETERS,
+    discoveries={source: spec.parameters for source, spec in ALL_DISCOVERIES.items()},
+    discovery_shapes={source: spec.resolve_shape for source, spec in ALL_DISCOVERIES.items()},
     delivery_kinds=frozenset(REGISTRY.deliveries),
     work_checks=frozenset(people_work.CHECKS),
     roles=ROLES,

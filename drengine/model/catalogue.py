@@ -6,7 +6,7 @@ themselves.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from typing import Final, Literal, get_args
@@ -217,6 +217,8 @@ class ActionSpec:
         connection_ms: its estimated duration then, for each private endpoint of the plan.
             Databases wait for such a step, even if their key is already there.
         outlasts: describes the effect that remains if the target HSM is deleted; empty if none.
+        output_shapes: output -> its type, such as a `TypedDict`, for the outputs whose members
+            `validate` checks.
         quoted_outputs: the outputs that are parts of shell commands, and are already quoted.
         provides: the known input that it supplies to later steps if the runbook doesn't have it.
         marks_living: whether the request goes to a production or standby HSM that the run didn't
@@ -264,6 +266,7 @@ class ActionSpec:
     does_for: str = ""
     brings_key_back: bool = False
     outlasts: str = ""
+    output_shapes: Mapping[str, object] = field(default_factory=dict, hash=False)
     quoted_outputs: tuple[str, ...] = ()
     provides: str = ""
     marks_living: bool = False
@@ -311,6 +314,7 @@ class Catalogue:
 
     Attributes:
         observations: the names of the facts.
+        discovery_shapes: source -> a function that returns the type of its result.
         work_checks: the checks that a manual task can have.
         roles: the roles that the shipped runbooks ask for. A runbook may name others, too.
         facts_of: rule -> the facts that are read for it.
@@ -325,6 +329,7 @@ class Catalogue:
     rules: frozenset[str] = frozenset()
     observations: frozenset[str] = frozenset()
     discoveries: Mapping[str, tuple[Parameter, ...]] = field(default_factory=dict)
+    discovery_shapes: Mapping[str, Callable[[], object]] = field(default_factory=dict)
     delivery_kinds: frozenset[str] = frozenset()
     work_checks: frozenset[str] = frozenset()
     roles: frozenset[str] = frozenset()

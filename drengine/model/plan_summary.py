@@ -87,6 +87,8 @@ class PlanSummary(RecoveryOrigin, RequestSummary, OutageSummary):
             it. Absent in plans of earlier releases.
         runbooks: name -> digest, for the root runbook and each child runbook.
         warnings: sentences for the person who runs the plan.
+        unknown_members: the members that its runbooks read, but that don't exist. Absent if there
+            are none, and in plans of earlier releases.
         recovers: whether the run must prove a recovery. Absent in plans of earlier releases, for
             which `evidence/facts/earlier_plans` decides.
     """
@@ -107,7 +109,38 @@ class PlanSummary(RecoveryOrigin, RequestSummary, OutageSummary):
     key_path: NotRequired[list[PlannedLeg]]
     runbooks: dict[str, str]
     warnings: list[str]
+    unknown_members: NotRequired[UnknownMembers]
     recovers: NotRequired[bool]
+
+
+class UnknownMember(TypedDict):
+    """A reference to a member that doesn't exist, which `coalesce` takes for null.
+
+    Attributes:
+        runbook: the name of the runbook that has the reference.
+        reference: as it is written, such as `plan.network.firewal`.
+        suggestion: the most similar member that exists; empty if none is similar.
+    """
+
+    runbook: str
+    reference: str
+    suggestion: str
+
+
+class UnknownMembers(TypedDict):
+    """A plan's unknown members, and the `gates` that warn of them: those that can be the first."""
+
+    members: list[UnknownMember]
+    gates: list[str]
+
+
+def describe_unknown_member(unknown: UnknownMember) -> str:
+    """Return the warning that a plan and its first gate show for an unknown member."""
+    question = f" Did you mean '{unknown['suggestion']}'?" if unknown["suggestion"] else ""
+    return (
+        f"The runbook {unknown['runbook']} reads {unknown['reference']}, which doesn't exist, so"
+        f" a step may be skipped, lack a setting or fail.{question}"
+    )
 
 
 class PlannedObjectives(TypedDict):

@@ -15,7 +15,7 @@ from drengine.errors import RunbookError
 from drengine.model.canonical import Json
 from drengine.model.catalogue import Catalogue
 from drengine.model.plan_summary import UnknownMember
-from drengine.model.runbook import InputType, Position, Runbook, Step
+from drengine.model.runbook import Discovery, InputType, Position, Runbook, Step
 from drengine.model.shapes.documents import FileInput
 from drengine.model.shapes.members import (
     alternatives,
@@ -28,7 +28,7 @@ from drengine.runbook.check_expressions import TextContext, runbook_texts
 from drengine.runbook.check_whole import MAX_PARTS, error_at
 from drengine.runbook.expression_syntax import Call, Literal, Node, Reference, parse_template, walk
 from drengine.runbook.expressions import format_path
-from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.suggest import did_you_mean, find_similar, quote_text
 from drengine.runbook.yaml import parse_yaml
 
 FindChild = Callable[[str], Runbook | None]
@@ -55,30 +55,53 @@ class _WrittenList:
 
 
 @dataclass(frozen=True, slots=True)
-class BadReference:
-    """A reference to a member that doesn't exist.
+class _MissingSegment:
+    """The first segment of a reference that names nothing.
 
     Attributes:
-        reference: as it is written, such as `plan.network.firewal`.
-        problem: what is wrong with it, with a suggestion.
+        parent, shapes: the path before that segment, and the shapes of the value there.
     """
+
+    parent: str
+    shapes: _Shapes
+    segment: str | int
+
+    @property
+    def known_names(self) -> set[str]:
+        return {name for shape in self.shapes for name in members_of(shape) or ()}
+
+    def describe(self) -> str:
+        if isinstance(self.segment, int):
+            return f"`{self.parent}` is not a list"
+        if self.known_names:
+            suggestion = did_you_mean(self.segment, self.known_names)
+            return f"`{self.parent}` has no member {quote_text(self.segment)}{suggestion}"
+        if any(map(_is_list, self.shapes)):
+            return f"`{self.parent}` is a list; its first item is `{self.parent}[0]`"
+        return f"`{self.parent}` has no members"
+
+
+@dataclass(frozen=True, slots=True)
+class BadReference:
+    """A reference to a member that doesn't exist, such as `plan.network.firewal`."""
 
     runbook: Runbook
     context: TextContext
     reference: str
-    problem: str
+    missing: _MissingSegment
 
     def to_error(self) -> RunbookError:
         """Return the error for `validate`, with file, line and column."""
         return error_at(
             self._find_position(),
-            f"`{self.reference}`: {self.problem}",
+            f"`{self.reference}`: {self.missing.describe()}",
             "'drengine explain SOURCE' lists the members of a discovery.",
         )
 
     def to_json(self) -> UnknownMember:
         """Return the reference as a plan stores it, without the path of the runbook's file."""
-        return {"runbook": self.runbook.name, "reference": self.reference, "problem": self.problem}
+        suggestion = find_similar(str(self.missing.segment), self.missing.known_names)
+        return {"runbook": self.runbook.name, "reference": self.reference, "suggestion": suggestion}
 
     def _find_position(self) -> Position | None:
         runbook, path = self.runbook, self.context.path
@@ -87,7 +110,7 @@ class BadReference:
         # The text of an extension is the merged one, whose lines are in no file.
         if self.context.step:
             return self.context.step.position
-        return next(each.position for each in runbook.discovery if each.name == path[1])
+        return _find_discovery(runbook, path[1]).position
 
 
 def find_bad_references(
@@ -124,10 +147,10 @@ def _check_runbook(runbook: Runbook, resolver: _ShapeResolver) -> Iterator[BadRe
         expressions = (part for part in parse_template(text) if not isinstance(part, str))
         nodes = (node for expression in expressions for node in walk(expression))
         for reference in dict.fromkeys(node for node in nodes if isinstance(node, Reference)):
-            _, problem = resolver.follow(reference, runbook, context.step)
-            if problem:
+            outcome = resolver.follow(reference, runbook, context.step)
+            if isinstance(outcome, _MissingSegment):
                 written = format_path(reference, len(reference.segments))
-                yield BadReference(runbook, context, written, problem)
+                yield BadReference(runbook, context, written, outcome)
 
 
 @dataclass(slots=True)
@@ -149,16 +172,16 @@ class _ShapeResolver:
 
     def follow(
         self, reference: Reference, runbook: Runbook, step: Step | None
-    ) -> tuple[_Shapes, str]:
-        """Return the shapes of what a reference names, and its problem; that is empty if none."""
+    ) -> _Shapes | _MissingSegment:
+        """Return the shapes of what a reference names, or else its segment that names nothing."""
         shapes, start = self._find_start(reference, runbook, step)
         for position in range(start, len(reference.segments)):
             segment = reference.segments[position]
             selected = _select(shapes, segment)
             if not selected:
-                return _UNKNOWN, _describe_missing(format_path(reference, position), shapes, segment)
+                return _MissingSegment(format_path(reference, position), shapes, segment)
             shapes = selected
-        return shapes, ""
+        return shapes
 
     def _find_start(
         self, reference: Reference, runbook: Runbook, step: Step | None
@@ -166,14 +189,14 @@ class _ShapeResolver:
         """Return the shapes of the value with which a reference begins, and its segment count."""
         match reference.segments:
             case ("plan", str(name), *_):
-                source = next(each.source for each in runbook.discovery if each.name == name)
+                source = _find_discovery(runbook, name).source
                 find_shape = self.catalogue.discovery_shapes.get(source)
                 return alternatives(find_shape()) if find_shape else _UNKNOWN, 2
             case ("inputs", str(name), *_):
                 return self._shapes_of_input(runbook, name), 2
             case ("steps", str(step_id), "outputs", str(name), *_):
                 spec = self.catalogue.actions.get(runbook.step(step_id).action)
-                return alternatives(spec.output_types.get(name, Any)) if spec else _UNKNOWN, 4
+                return alternatives(spec.output_shapes.get(name, Any)) if spec else _UNKNOWN, 4
             case (variable, *_) if step and step.foreach and variable == step.foreach.variable:
                 items = self._shapes_of_value(step.foreach.items, runbook, None)
                 return _select(items, 0) or _UNKNOWN, 1
@@ -214,13 +237,18 @@ class _ShapeResolver:
     def _shapes_of_expression(self, node: Node, runbook: Runbook, step: Step | None) -> _Shapes:
         match node:
             case Reference():
-                return self.follow(node, runbook, step)[0]
+                outcome = self.follow(node, runbook, step)
+                return _UNKNOWN if isinstance(outcome, _MissingSegment) else outcome
             case Call("coalesce", arguments):
-                return _unite(self._shapes_of_expression(each, runbook, step) for each in arguments)
+                return _unite(self._shapes_of_expression(part, runbook, step) for part in arguments)
             case Literal(value):
                 return (type(value),)
             case _:
                 return _UNKNOWN
+
+
+def _find_discovery(runbook: Runbook, name: object) -> Discovery:
+    return next(discovery for discovery in runbook.discovery if discovery.name == name)
 
 
 def _unite(several: Iterable[_Shapes]) -> _Shapes:
@@ -259,14 +287,3 @@ def _select_member(shape: object, name: str) -> _Shapes:
 
 def _is_list(shape: object) -> bool:
     return isinstance(shape, _WrittenList) or element_of(shape) is not None
-
-
-def _describe_missing(parent: str, shapes: _Shapes, segment: str | int) -> str:
-    """Say that the value at the path `parent` has no such member or element, and what it has."""
-    if isinstance(segment, int):
-        return f"`{parent}` is not a list"
-    if names := {name for shape in shapes for name in members_of(shape) or ()}:
-        return f"`{parent}` has no member {quote_text(segment)}{did_you_mean(segment, names)}"
-    if any(map(_is_list, shapes)):
-        return f"`{parent}` is a list; its first item is `{parent}[0]`"
-    return f"`{parent}` has no members"

@@ -315,8 +315,11 @@ def without_value(
             if name in provided or name in needs.may_be_empty:
                 continue
             subject = f"step '{step.id}' of runbook '{runbook.name}' needs"
+            # Another package's discovery has no standard name, so its result can't be checked.
             declared = [
-                f"'{discovery.name}'" for discovery in runbook.discovery if discovery.source == name
+                f"'{discovery.name}'"
+                for discovery in runbook.discovery
+                if discovery.source == name and name in KNOWN_DISCOVERIES
             ]
             if name in inputs and inputs[name] in (None, ""):
                 input_name = runbook.name_of(name)

@@ -22,8 +22,9 @@ def gate_context(
     """Return the `context` of a gate's approval request, without the keys that have no value.
 
     It names the source and target HSM, what the approval allows (`effects`) and as which principal,
-    the values that no owner has signed, and, at the first gate, the recovery options (`ways`). For
-    an older plan without `EFFECTS`, it has at most the principals.
+    the values that no owner has signed, and, at the first gate, the recovery options (`ways`) and
+    the runbook's unknown members. For an older plan without `EFFECTS`, it has at most the
+    principals.
 
     Parameters:
         gate: the gate's path from the root runbook.
@@ -39,6 +40,8 @@ def gate_context(
     planned_gates = summary["gates"]
     is_first = bool(planned_gates) and planned_gates[0]["step"] == gate
     unsigned_values = marks_at_gate(marks_in(summary), facts, is_first=is_first)
+    unknown = summary.get("unknown_members")
+    unknown_members = unknown["members"] if unknown and gate in unknown["gates"] else []
     context = {
         "source": inputs.get("source_hsm"),
         "target": inputs.get("target_hsm"),
@@ -46,6 +49,7 @@ def gate_context(
         "principal": effects and plan.cloud.principal,
         "ways": is_first and summary.get("ways"),
         UNSIGNED: [mark.to_json() for mark in unsigned_values],
+        "unknown_members": unknown_members,
         **principals,
     }
     return {name: plain(value) for name, value in context.items() if value}

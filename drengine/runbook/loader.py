@@ -428,9 +428,13 @@ def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems)
     for discovery in runbook.discovery:
         path: Path = ("discovery", discovery.name)
         if discovery.source not in catalogue.discoveries:
-            _report_unknown(
-                problems, (*path, "source"), "discovery", discovery.source, catalogue.discoveries
-            )
+            at = (*path, "source")
+            if reason := catalogue.unusable.get(discovery.source):
+                problems.add(
+                    at, f"discovery {quote_text(discovery.source)} cannot be used: {reason}"
+                )
+            else:
+                _report_unknown(problems, at, "discovery", discovery.source, catalogue.discoveries)
             continue
         parameters = catalogue.discoveries[discovery.source]
         _check_with(discovery.with_, parameters, discovery.source, path, problems)

@@ -17,12 +17,17 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     It is empty if no name is similar and there are too many to list.
     """
     names = sorted(candidate for candidate in known if candidate.isprintable())[:MAX_KNOWN]
-    similar = get_close_matches(name, names, n=1, cutoff=0.6) if len(name) <= MAX_NAME else []
-    if similar:
-        return f"; did you mean {similar[0]!r}?"
+    if similar := find_similar(name, names):
+        return f"; did you mean {similar!r}?"
     if 0 < len(names) <= MAX_LISTED:
         return f" (known: {', '.join(names)})"
     return ""
+
+
+def find_similar(name: str, known: Iterable[str]) -> str:
+    """Return the known name that is most like `name`; empty if none is similar."""
+    similar = get_close_matches(name, known, n=1, cutoff=0.6) if len(name) <= MAX_NAME else []
+    return similar[0] if similar else ""
 
 
 def quote_text(text: str) -> str:

@@ -26,8 +26,11 @@ from drengine.model.plan_summary import (
     PlanSummary,
     ProductionChanges,
     StepEffects,
+    UnknownMember,
+    describe_unknown_member,
 )
 from drengine.model.runbook import Foreach, RunClass, Step, StepKind, leading_item_names
+from drengine.runbook.check_members import find_bad_references
 from drengine.runbook.critical_path import Leg, critical_path, length_ms, path_to_key_access, rounds
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.durations import format_duration
@@ -120,7 +123,28 @@ def summarize(
         summary[PRODUCTION] = _summarize_production(running, [*changes], catalogue)
     if commands:
         summary["commands"] = commands
+    if unknown_members := _find_unknown_members(steps, root, catalogue):
+        first_gates = [gate.path for gate in gate_steps if _is_first_gate(gate)]
+        summary["unknown_members"] = {"members": unknown_members, "gates": first_gates}
+        summary["warnings"] += map(describe_unknown_member, unknown_members)
     return summary
+
+
+def _find_unknown_members(
+    steps: list[_PlacedStep], root: Branch, catalogue: Catalogue
+) -> list[UnknownMember]:
+    """Return each unknown member that the root runbook or a planned child reads, once.
+
+    Unlike `validate`, a plan doesn't refuse them: the runbook may be all that an incident has.
+    """
+    children = {
+        placed.step.runbook: placed.branch.children[placed.step.id].runbook
+        for placed in steps
+        if placed.step.id in placed.branch.children
+    }
+    bad_references = find_bad_references(root.runbook, catalogue, children.get)
+    distinct = {(bad.runbook.name, bad.reference): bad for bad in bad_references}
+    return [bad.to_json() for bad in distinct.values()]
 
 
 def _place_steps(branch: Branch, parent: _PlacedStep | None) -> Iterator[_PlacedStep]:

@@ -543,6 +543,7 @@ ACTIONS: Final = (
                 ),
             ),
             outputs=("groups",),
+            output_shapes={"groups": list[PlannedGroup]},
             repeat=Repeat.READ,
             expected_ms=30_000,
             reads=("inventory",),

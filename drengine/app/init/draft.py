@@ -293,9 +293,11 @@ def read_own_runbooks(setup: Setup, config: Config, kit: Kit | None) -> Mapping[
     for replaced, own_path in config.runbooks.items():
         find_shipped(replaced)  # raises if no shipped runbook has this name
         path = (setup.request.path.parent / typed_path(own_path)).absolute()
-        if kit and kit.content.config.runbooks.get(replaced) == own_path and not path.exists():
+        has_file = path.exists()
+        if kit and kit.content.config.runbooks.get(replaced) == own_path and not has_file:
             path = signed_runbooks(kit) / f"{replaced}.yaml"  # a machine needs no checkout
-        if errors := validate(setup.home, str(path))[1]:
+        # No one can correct the kit's signed copy here, and a mistake in it must not block `init`.
+        if errors := validate(setup.home, str(path), check_members=has_file)[1]:
             raise errors[0]
         root = find_document(str(path))
         library = Library(catalogue())

@@ -8,9 +8,17 @@ from pathlib import Path
 from typing import Any
 
 from drengine.app.home import Home
-from drengine.app.library import Document, Library, catalogue, find_document
+from drengine.app.library import (
+    Document,
+    Library,
+    catalogue,
+    find_document,
+    find_shipped,
+    shipped_runbook_names,
+)
 from drengine.errors import InputError, RunbookError
 from drengine.model.runbook import Runbook
+from drengine.runbook.check_members import find_bad_references
 from drengine.runbook.check_whole import Load, check_children, check_drill, error_at
 from drengine.runbook.extension_gates import with_children
 from drengine.runbook.loader import check
@@ -19,7 +27,12 @@ from drengine.shell import command
 
 
 def validate(
-    home: Home, name_or_path: str, approvers: Path | None = None, *, drill: bool = False
+    home: Home,
+    name_or_path: str,
+    approvers: Path | None = None,
+    *,
+    drill: bool = False,
+    check_members: bool = True,
 ) -> tuple[str, list[RunbookError]]:
     """Return the path of a runbook's file, and its errors; the list is empty if it is valid.
 
@@ -27,13 +40,46 @@ def validate(
         name_or_path: a path, or the name of a shipped runbook.
         approvers: a trust folder whose people must be able to pass each gate.
         drill: also check that a drill would clean up.
+        check_members: false to accept unknown members, of which a plan only warns.
 
     Raises:
         InputFileError: the runbook doesn't exist, or can't be read.
     """
     document = find_document(name_or_path)
     errors = check(document.text, document.file, catalogue(), Library(catalogue()).load_shipped)
-    return document.file, errors or _planning_errors(home, document, approvers, drill=drill)
+    if errors:
+        return document.file, errors
+    errors = _planning_errors(home, document, approvers, drill=drill)
+    if check_members:
+        errors += _unknown_members(document)
+    return document.file, errors
+
+
+def _unknown_members(document: Document) -> list[RunbookError]:
+    """Return an error for each member that a runbook or a child reads, but that doesn't exist."""
+    library = Library(catalogue(), Path(document.file).parent)
+    runbook = library.load(document)
+
+    def find_child(name: str) -> Runbook | None:
+        with suppress(InputError):  # `check_children` reports a child that doesn't load
+            return library.by_name(name)
+        return None
+
+    callers = _find_shipped_callers(runbook.origin, library)
+    return [
+        bad.to_error() for bad in find_bad_references(runbook, catalogue(), find_child, callers)
+    ]
+
+
+def _find_shipped_callers(name: str, library: Library) -> list[Runbook]:
+    """Return the shipped runbooks that run a shipped child, and so also a copy that replaces it."""
+    shipped_names = shipped_runbook_names()
+    if name not in shipped_names:
+        return []
+    # Searching the texts is much faster than loading every runbook.
+    call = f"runbook: {name}\n".encode()
+    documents = map(find_shipped, shipped_names)
+    return [library.load(document) for document in documents if call in document.text]
 
 
 def _planning_errors(

@@ -1,4 +1,4 @@
-"""Explain pages, terms, codes, rules and actions: `drengine explain`, `rules`."""
+"""Explain pages, terms, codes, rules, actions and discoveries: `drengine explain`, `rules`."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from drengine.cli import output
 from drengine.cli.runbooks import manual
 from drengine.cli.runbooks.codes import CODES, EXIT_CODES, SERVICE_CODES
 from drengine.errors import InputError
-from drengine.model.catalogue import ActionSpec, Irreversible, Repeat
+from drengine.model.catalogue import ActionSpec, Catalogue, Irreversible, Parameter, Repeat
+from drengine.model.known_inputs import KNOWN_DISCOVERIES
+from drengine.model.shapes.members import name_type, summarize_shape, walk_members
 from drengine.runbook.suggest import did_you_mean
 from drengine.text import spell_ms
 
 _ACTIONS_SCHEMA: Final = "drengine/action-catalogue/v1"
+_DISCOVERIES_SCHEMA: Final = "drengine/discovery-catalogue/v1"
 _REPEATS: Final = {
     Repeat.READ: "reads only",
     Repeat.BY_NAME: "same name, same result",
@@ -38,24 +41,30 @@ SCOPES: Final = {
 }
 
 
+def _parameter_json(parameter: Parameter) -> dict[str, Any]:
+    return {
+        "name": parameter.name,
+        "description": parameter.description,
+        "required": parameter.required,
+        "type": parameter.type,
+    }
+
+
+def _format_parameter(parameter: Parameter) -> str:
+    notes = ", ".join(filter(None, (parameter.type, "" if parameter.required else "optional")))
+    remark = f" ({notes})" if notes else ""
+    return f"  with      {parameter.name}: {parameter.description}{remark}"
+
+
 def _action_json(spec: ActionSpec) -> dict[str, Any]:
     """Return the description of a runbook action as JSON; `rest` is its REST operation."""
-    parameters = [
-        {
-            "name": parameter.name,
-            "description": parameter.description,
-            "required": parameter.required,
-            "type": parameter.type,
-        }
-        for parameter in spec.parameters
-    ]
     return {
         "name": spec.name,
         "title": spec.title,
         "rest": spec.rest,
         "repeat": str(spec.repeat),
         "changes": spec.changes,
-        "parameters": parameters,
+        "parameters": [_parameter_json(parameter) for parameter in spec.parameters],
         "outputs": list(spec.outputs),
         "expected_ms": spec.expected_ms,
         "expected_source": spec.expected_source,
@@ -83,10 +92,7 @@ def _format_action(spec: ActionSpec) -> Iterator[str]:
         yield f"  Creates   the HSM that {' and '.join(spec.creates)} names"
     if spec.recovers:
         yield "  Recovers  a run with this action is a recovery, and must prove its result"
-    for parameter in spec.parameters:
-        notes = ", ".join(filter(None, (parameter.type, "" if parameter.required else "optional")))
-        remark = f" ({notes})" if notes else ""
-        yield f"  with      {parameter.name}: {parameter.description}{remark}"
+    yield from map(_format_parameter, spec.parameters)
     yield f"  outputs   {', '.join(spec.outputs) or 'none'}"
     if needs := (*spec.needs.always, *spec.needs.at_times):
         yield f"  inputs    {', '.join(needs)}"
@@ -142,9 +148,10 @@ def explain_command(*, words: tuple[str, ...], output_format: str) -> int:
       drengine explain security domain    a term of the glossary
       drengine explain DR-O001            an error, an exit code (12), or an error of Azure
       drengine explain hsm.restore        an action, or a rule (H04)
+      drengine explain hsm.network        a discovery, with the members of its result
 
-    The topics 'exit-codes', 'actions' and 'states' list all exit codes, the actions for runbooks,
-    and the lifecycles of runs and steps.
+    The topics 'exit-codes', 'actions', 'discoveries' and 'states' list all exit codes, the actions
+    and discoveries for runbooks, and the lifecycles of runs and steps.
     """
     code = " ".join(words)
     if not code:
@@ -153,6 +160,8 @@ def explain_command(*, words: tuple[str, ...], output_format: str) -> int:
         return _print_exit_codes(output_format)
     if code == "actions":
         return _print_actions(output_format)
+    if code == "discoveries":
+        return _print_discoveries(output_format)
     if code == "states":
         return _print_states(output_format)
     if page := manual.find_page(code):
@@ -193,25 +202,84 @@ def _print_actions(output_format: str) -> int:
 
 
 def _print_action(name: str, output_format: str) -> int:
-    """Print the description of an action; raise `InputError` if it is unknown or unusable."""
+    """Describe an action or a discovery; raise `InputError` if it is unknown or unusable."""
     from drengine.actions.registry import CATALOGUE  # noqa: PLC0415 - only where it is asked for
 
+    if name in CATALOGUE.discoveries:
+        return _print_discovery(name, output_format)
     spec = CATALOGUE.actions.get(name)
     if spec is None:
         if why := CATALOGUE.unusable.get(name):
             raise InputError(
                 f"{name} cannot be used: {why}", hint="Correct it, and install it again."
             )
+        topics = [*CATALOGUE.actions, *CATALOGUE.discoveries] if "." in name else manual.topics()
         raise InputError(
-            f"'{name}' is unknown{did_you_mean(name.lower(), manual.topics())}",
+            f"'{name}' is unknown{did_you_mean(name.lower(), topics)}",
             hint="'drengine explain' lists the pages, 'drengine explain glossary' the terms,"
-            " 'drengine rules' the rules and 'drengine explain actions' the actions.",
+            " 'drengine rules' the rules, 'drengine explain actions' the actions and"
+            " 'drengine explain discoveries' the discoveries.",
         )
     if output_format == "json":
         return output.emit(_ACTIONS_SCHEMA, {"actions": [_action_json(spec)]})
     for line in _format_action(spec):
         output.say(line)
     return 0
+
+
+def _print_discoveries(output_format: str) -> int:
+    from drengine.actions.registry import CATALOGUE  # noqa: PLC0415 - only where it is asked for
+
+    discoveries = [_discovery_json(source, CATALOGUE) for source in sorted(CATALOGUE.discoveries)]
+    if output_format == "json":
+        return output.emit(_DISCOVERIES_SCHEMA, {"discoveries": discoveries})
+    for discovery in discoveries:
+        output.say(f"{discovery['source']:24} {discovery['title']}".rstrip())
+    output.say("To list the members of one: drengine explain SOURCE")
+    return 0
+
+
+def _print_discovery(source: str, output_format: str) -> int:
+    from drengine.actions.registry import CATALOGUE  # noqa: PLC0415 - only where it is asked for
+
+    discovery = _discovery_json(source, CATALOGUE)
+    if output_format == "json":
+        return output.emit(_DISCOVERIES_SCHEMA, {"discoveries": [discovery]})
+    output.say(output.apply_style(source, bold=True) + f"  {discovery['title']}".rstrip())
+    for parameter in CATALOGUE.discoveries[source]:
+        output.say(_format_parameter(parameter))
+    if not discovery["members"]:
+        output.say("  It declares no members, so 'drengine validate' accepts any.")
+        return 0
+    output.say("  Members of the result. Read one that may be absent with coalesce.")
+    for member in discovery["members"]:
+        absence = ", may be absent" if member["optional"] else ""
+        output.say(f"    {member['path']} ({member['type']}{absence})")
+        for line in textwrap.wrap(member["description"], 90):
+            output.say(f"        {line}")
+    return 0
+
+
+def _discovery_json(source: str, catalogue: Catalogue) -> dict[str, Any]:
+    """Return a discovery's parameters, and its members by their paths in an expression."""
+    shape = catalogue.discovery_shapes[source]()
+    root = f"plan.{KNOWN_DISCOVERIES.get(source, 'NAME')}"
+    members = [
+        {
+            "path": path,
+            "type": name_type(member.shape),
+            "optional": member.is_optional,
+            "description": member.description,
+        }
+        for path, member in walk_members(shape, root)
+    ]
+    return {
+        "source": source,
+        "title": summarize_shape(shape),
+        "parameters": [_parameter_json(parameter) for parameter in catalogue.discoveries[source]],
+        "type": name_type(shape),
+        "members": members,
+    }
 
 
 def _print_states(output_format: str) -> int:

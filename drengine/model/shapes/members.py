@@ -122,6 +122,14 @@ def name_type(shape: object) -> str:
     return "any"
 
 
+def summarize_shape(shape: object) -> str:
+    """Return the first line of the docstring of a shape, or of its elements; empty if none."""
+    if element := element_of(shape):
+        return f"A list. Each item: {summarize_shape(element) or name_type(element)}"
+    docstring = shape.__doc__ if is_typeddict(shape) else None
+    return (docstring or "").partition("\n")[0]
+
+
 def walk_members(
     shape: object, path: str = "", enclosing: tuple[object, ...] = ()
 ) -> Iterator[tuple[str, Member]]:
