@@ -279,9 +279,7 @@ def _check_boolean(context: TextContext, text: str, problems: Problems) -> None:
         problems.add(context.path, f"expected true or false, found {quote_text(text)}")
 
 
-def _reference_problem(
-    reference: tuple[str, ...], context: TextContext, names: _KnownNames
-) -> str:
+def _reference_problem(reference: tuple[str, ...], context: TextContext, names: _KnownNames) -> str:
     """Return why a reference is invalid at this place; empty if it is valid."""
     root, segments = reference[0], reference[1:]
     if context.variable and root == context.variable:

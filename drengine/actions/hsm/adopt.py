@@ -160,7 +160,7 @@ def _abandoned_hsm_record(past: PastRun, hsm: HsmResource) -> AbandonedHsm:
         "ended": f"{state.status} at {utc_seconds(state.finished_ms or 0)}",
     }
     if adopted := past.plan.get("abandoned"):
-        record = {**adopted, "run": record["run"], "ended": record["ended"]}
+        record = {**record, **adopted, "run": record["run"], "ended": record["ended"]}
     upload = past.by_action.get("securitydomain.upload")
     if was_sent(upload) and not upload.marked_by:
         record["domain"] = domain_digest(inputs, past.plan)

@@ -40,7 +40,7 @@ _AT_ONCE: Final = 8
 
 
 async def discover_original(ctx: StepContext) -> OriginalHsm:
-    """Find the HSM to fail back to, and the failover groups that fail back with it, without data loss."""
+    """Find the HSM to fail back to, and the failover groups that fail back with it."""
     hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     live = (await find_hsm(ctx, hsm.name)).live
     resource_group = str(ctx.values["resource_group"])

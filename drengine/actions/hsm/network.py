@@ -165,7 +165,7 @@ async def _rules_to_set(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
     has_endpoints = await _has_endpoints(ctx, hsm)
     if planned_network(ctx).get("firewall") and needs_endpoint(ctx) and not has_endpoints:
         # Keep the current rules: someone may have added one to let the instances in.
-        return recorded_rules(hsm_entry(hsm))
+        return dict(recorded_rules(hsm_entry(hsm)))
     return _choose_rules(ctx, _final_rules(ctx), has_endpoint=has_endpoints)
 
 
@@ -352,7 +352,7 @@ def _final_rules(ctx: StepContext) -> dict[str, Any]:
     ):  # a policy that forbids public access does so whatever the source had
         acls = rules["networkAcls"] | {"defaultAction": "Deny"}
         return {"networkAcls": acls, "publicNetworkAccess": "Disabled"}
-    return rules
+    return dict(rules)
 
 
 def _unrecorded_settings(ctx: StepContext) -> list[str]:

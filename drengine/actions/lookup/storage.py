@@ -281,11 +281,11 @@ async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
         Waiting: the run's SAS has expired.
     """
     try:
-        return facts_of_folder(folder, await folder_blobs(ctx, folder))
+        return dict(facts_of_folder(folder, await folder_blobs(ctx, folder)))
     except AzureError as error:
         if not await only_hsm_reaches(ctx, error):
             raise
-        return unlisted_facts(folder)
+        return dict(unlisted_facts(folder))
 
 
 async def folder_blobs(ctx: StepContext, folder: str) -> Sequence[BlobItem]:

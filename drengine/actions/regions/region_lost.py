@@ -16,7 +16,7 @@ from drengine.model.catalogue import Needs, Parameter
 from drengine.model.cloud import FailoverGroup, find_named
 from drengine.model.gather import each
 from drengine.model.ids import region_key
-from drengine.model.shapes.groups import GroupMember, PlannedFailover, PlannedGroup, StoppedInstance
+from drengine.model.shapes.groups import GroupMember, PlannedGroup, RegionFailover, StoppedInstance
 from drengine.model.shapes.regions import RegionLoss
 
 
@@ -72,7 +72,7 @@ async def discover_lost_region(ctx: StepContext) -> RegionLoss:
 
 def _plan_failover(
     ctx: StepContext, group: PlannedGroup, region: str, view: FailoverGroup
-) -> PlannedFailover:
+) -> RegionFailover:
     """Return a planned group with its failover to `region`.
 
     `data_loss` makes it a forced failover. It is set if the group isn't in sync, or with `forced`.

@@ -359,7 +359,7 @@ async def _read_group(ctx: StepContext, name: str) -> VaultGroup:
         "name": group.name,
         "id": f"fog:{group.name}",
         "failover_group": {"name": group.name, "resource_group": group.resource_group},
-        "members": members,
+        "members": list(members),
     }
 
 

@@ -65,13 +65,13 @@ def _unknown_members(document: Document) -> list[RunbookError]:
             return library.by_name(name)
         return None
 
-    callers = _find_shipped_callers(runbook.origin, library)
+    callers = find_shipped_callers(runbook.origin, library)
     return [
         bad.to_error() for bad in find_bad_references(runbook, catalogue(), find_child, callers)
     ]
 
 
-def _find_shipped_callers(name: str, library: Library) -> list[Runbook]:
+def find_shipped_callers(name: str, library: Library) -> list[Runbook]:
     """Return the shipped runbooks that run a shipped child, and so also a copy that replaces it."""
     shipped_names = shipped_runbook_names()
     if name not in shipped_names:

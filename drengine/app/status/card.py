@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from drengine.app.home import Home
 from drengine.app.status.board import run_word
@@ -301,8 +301,7 @@ def _request_rows(
     waits = _approvals_by_path(view) if view else {}
     requests.sort(key=lambda request: order.index(str(request["step"]).partition("/")[0]))
     for request in requests:
-        # mypy can't tell that a delivery never has `roles`.
-        roles = [str(role) for role in request.get("roles", ())]  # type: ignore[attr-defined]
+        roles = cast("PlannedGate", request).get("roles", [])  # a delivery has none
         times = f" ({request['times']} times)" if request.get("times", 1) > 1 else ""
         who = " or ".join(roles) or who_by_step.get(request["step"]) or "operator"
         people = find_approvers(roles) if roles else ()

@@ -109,9 +109,17 @@ class PlannedFailover(PlannedGroup):
     Attributes:
         to: the region whose instance becomes the primary.
         data_loss: whether the failover is forced, so that unreplicated writes are lost.
-        in_sync: whether both instances were in sync. Absent in a failback.
     """
 
     to: str
     data_loss: bool
-    in_sync: NotRequired[bool]
+
+
+class RegionFailover(PlannedFailover):
+    """A failover away from a lost region.
+
+    Attributes:
+        in_sync: whether both instances were in sync.
+    """
+
+    in_sync: bool

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-from drengine.model.shapes.groups import PlannedFailover, PlannedGroup
+from drengine.model.shapes.groups import PlannedGroup, RegionFailover
 
 
 class RegionLoss(TypedDict):
@@ -24,7 +24,7 @@ class RegionLoss(TypedDict):
     region: str
     hit: bool
     uri: str
-    failovers: list[PlannedFailover]
+    failovers: list[RegionFailover]
     forced: list[str]
     living: list[PlannedGroup]
     instances: list[str]
