@@ -41,6 +41,9 @@ from drengine.model.keep_known import last_read_at
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.resources import Change, Next
 from drengine.model.run import StepState
+from drengine.model.shapes.groups import PlannedGroup
+from drengine.model.shapes.network import PlannedNetwork
+from drengine.model.shapes.reseed import PlannedReseed
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 from drengine.rules.dropping import Obstacle, format_reasons
 from drengine.shell import command
@@ -59,17 +62,11 @@ def _group_key(pair: Pair) -> _GroupKey:
     return pair.group.lower(), frozenset({pair.primary.lower(), pair.secondary.lower()})
 
 
-async def discover_reseed(ctx: StepContext) -> dict[str, Any]:
+async def discover_reseed(ctx: StepContext) -> PlannedReseed:
     """Find the failover groups that a recovery has left without their secondary.
 
     Earlier recoveries are read, too: after several losses in a row, they may be the only ones that
     have read a group's roles.
-
-    Returns:
-        `groups`: the groups that this run reseeds.
-        `recorded`: all groups that a recovery or the inventory knows, each with the reason if it
-        is left to people.
-        `written_off`: the instances that the recoveries declared lost.
     """
     runs = list(_with_children(ctx, str(ctx.values["run"])))
     earlier = [list(_with_children(ctx, run)) for run in as_names(ctx.values.get("earlier"))]
@@ -205,8 +202,7 @@ def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:
     since = utc_seconds(min(began_ms, incident_ms))
     groups: dict[_GroupKey, Pair] = {}
     for run in runs:
-        planned: Any = run.plan.get("groups") or ()
-        for group in planned:
+        for group in run.plan.get("groups") or ():
             if pair := _parse_planned_group(group, since):
                 seen_lost = _seen_lost(group, run.state.created_ms)
                 groups.setdefault(_group_key(pair), replace(pair, seen_lost=seen_lost))
@@ -240,7 +236,7 @@ def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:
     }
 
 
-def _seen_lost(group: Mapping[str, Any], run_created_ms: int) -> dict[str, str]:
+def _seen_lost(group: PlannedGroup, run_created_ms: int) -> dict[str, str]:
     """Return name -> UTC time for each secondary database that a plan read as Inaccessible.
 
     The time is that of the run's creation. A plan is older than its run, so the database was
@@ -360,10 +356,11 @@ def _with_endpoints(ctx: StepContext, pair: Pair) -> Pair:
     Endpoints that a person has accepted as missing are left out. If none remains, the pair is
     returned unchanged.
     """
-    network: Any = ctx.values.get("network") or {}
-    hsm = short_name(str(network.get("id") or ""))
-    documents = [*network.get("endpoints", ())]
-    documents += [left_out["endpoint"] for left_out in network.get("left_out", ())]
+    network: PlannedNetwork | None = ctx.values.get("network")
+    if not network:
+        return pair
+    hsm = short_name(network["id"])
+    documents = [*network["endpoints"], *(left_out["endpoint"] for left_out in network["left_out"])]
     recorded = [Endpoint.from_json(document) for document in documents]
     region = region_key(pair.partner_location)
     usable = recorded
@@ -389,10 +386,10 @@ def _with_endpoints(ctx: StepContext, pair: Pair) -> Pair:
 
 def _planned_endpoints(ctx: StepContext) -> list[str]:
     """Return the ids of the private endpoints that the run will create; none if people must."""
-    network: Any = ctx.values.get("network") or {}
-    if network.get("left_to_people"):
+    network: PlannedNetwork | None = ctx.values.get("network")
+    if not network or network.get("left_to_people"):
         return []
-    return [str(endpoint["id"]) for endpoint in network.get("endpoints", ())]
+    return [endpoint["id"] for endpoint in network["endpoints"]]
 
 
 async def endpoint_obstacles(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
@@ -30,6 +30,7 @@ from drengine.model.database_status import is_inaccessible, is_online, is_out_of
 from drengine.model.findings import format_names
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id
+from drengine.model.shapes.reseed import RecordedPair
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.dropping import Obstacle
 from drengine.shell import command
@@ -101,15 +102,18 @@ class Pair:
     discards_writes: bool = False
 
     @classmethod
-    def from_json(cls, doc: Any) -> Pair:
+    def from_json(cls, doc: JsonObject) -> Pair:
         """Return the pair that `to_json` has written."""
         names = [attribute.name for attribute in fields(cls)]
         return cls(**{name: doc[name] for name in names if name in doc})
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> RecordedPair:
         """Return the pair as a plan stores it."""
-        doc = asdict(self).items()
-        return {name: list(value) if isinstance(value, tuple) else value for name, value in doc}
+        members = {
+            name: list(value) if isinstance(value, tuple) else value
+            for name, value in asdict(self).items()
+        }
+        return cast("RecordedPair", members)
 
     @property
     def id(self) -> str:
