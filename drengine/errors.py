@@ -236,6 +236,10 @@ class AzureError(DrError):
         self.patience_seconds: float | None = None
 
 
+class NoResponse(AzureError):
+    """One region, resource or list leaves reads without a response, so they are not waited for."""
+
+
 class NotAuthorized(AzureError):
     """Not signed in, or the principal lacks a permission."""
 

@@ -26,7 +26,8 @@ from drengine.model.key_users import KeyUsers, ResourceListing
 
 _CACHED_READS: Final = frozenset(
     {
-        *("get", "all", "deleted", "trace", "check_name", "has_group"),  # Managed HSMs
+        *("get", "find", "trace", "all", "listing", "deleted"),  # Managed HSMs
+        *("check_name", "has_group"),
         *("hsm_offer", "geographies", "principal_of", "permissions"),  # the subscription
         *("may_write_blobs", "storage_account", "has_extension", "locks", "deny_assignments"),
         *("instances", "failover_groups"),  # managed instances
@@ -83,8 +84,8 @@ class _CachedPort:
         Return the port's result: for each subscription that can't be read, the reason.
         """
         unreadable_subscriptions = await self._port.locate(*arguments, **options)
-        self.forget("all")  # the list of existing HSMs
-        self.forget("deleted")
+        for read in ("all", "listing", "deleted", "find", "trace"):
+            self.forget(read)
         return unreadable_subscriptions
 
     def _wrap_with_log(self, method: Callable[..., Any]) -> Callable[..., Any]:

@@ -48,7 +48,6 @@ from drengine.model.cloud import (
     Operation,
     OperationState,
     OperationStatus,
-    find_named,
 )
 from drengine.model.findings import all_hold, format_names, warn
 from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
@@ -181,7 +180,7 @@ class BackUpServing(BackUpHsm):
         )
         if any(step is not None and step.status is StepStatus.SUCCEEDED for step in tagging_steps):
             hsm = await require_own_target(ctx)  # another run may have taken it over
-        elif listed := find_named(await ctx.cloud.hsms.all(), ctx.target.name):
+        elif listed := await ctx.cloud.hsms.find(ctx.target.name):
             hsm = listed
         else:
             raise GuardError("Azure does not list it", hint=hint)

@@ -16,7 +16,7 @@ from drengine.actions.hsm.grants import planned_groups
 from drengine.actions.hsm.network import needs_endpoint
 from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import read_roles, roles_for_writes
-from drengine.actions.lookup.find_hsm import find_listed_hsm, find_recorded_hsm
+from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
 from drengine.actions.lookup.storage import (
     folder_facts,
@@ -33,10 +33,11 @@ from drengine.actions.lookup.target import (
 from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.errors import AzureError, GuardError
 from drengine.model.catalogue import Needs
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import DeletedHsm, HsmResource, find_named
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
 from drengine.model.keep_known import summarize_kept
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import as_names
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
@@ -65,7 +66,7 @@ def _hsm_facts(hsm: HsmResource | None) -> dict[str, Any]:
 async def observe_source(ctx: StepContext) -> dict[str, Any]:
     """Return whether the lost HSM still exists or is soft-deleted, which is easier to recover."""
     name = ctx.source.name
-    trace = await find_recorded_hsm(ctx, name)
+    trace = await find_hsm(ctx, name)
     live, deleted = trace.live, trace.deleted
     if live and is_successor(ctx, live):  # this run's new HSM has taken the source's name
         live = None
@@ -74,12 +75,17 @@ async def observe_source(ctx: StepContext) -> dict[str, Any]:
     return facts
 
 
-async def observe_source_unknown(ctx: StepContext) -> dict[str, str]:
+async def observe_source_unknown(ctx: StepContext) -> dict[str, Any]:
     """Return why it's unknown whether the source exists or is soft-deleted; empty if it's known.
 
     This is not part of `source-hsm`, so that a read that fails once doesn't void an approval.
+    `from_inventory` is present if the source's region doesn't respond, and `source-hsm` therefore
+    shows what the inventory has recorded.
     """
-    return {"why": (await find_recorded_hsm(ctx, ctx.source.name)).why_unknown}
+    trace = await find_hsm(ctx, ctx.source.name)
+    if isinstance(trace.live, RecordedHsm):
+        return {"why": "", "from_inventory": True}
+    return {"why": trace.why_unknown}
 
 
 async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
@@ -88,7 +94,7 @@ async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
     One region is enough: such an HSM still reads and writes when the other region is lost. An HSM
     that isn't listed or has no additional region is not contacted, and `answers` is false.
     """
-    hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    hsm = await ctx.cloud.hsms.find(ctx.source.name)
     if hsm is None or not hsm.regions:
         return {"regions": [], "answers": False}
     try:
@@ -120,8 +126,10 @@ async def observe_target_name(ctx: StepContext) -> dict[str, Any]:
     `free` is the result of Azure's name check. If that fails, it is None and `message` says why.
     """
     name = ctx.target.name
-    listed = await find_listed_hsm(ctx, name)
+    live = await ctx.cloud.hsms.find(name)
     name_check, read_error = await try_read(ctx.cloud.hsms.check_name(name))
+    is_free = name_check is not None and name_check.available
+    deleted = await _find_deleted_namesake(ctx, name, is_needed=not (live or is_free))
     facts: dict[str, Any] = {
         "name": name,
         "live": "",
@@ -131,16 +139,33 @@ async def observe_target_name(ctx: StepContext) -> dict[str, Any]:
         "reason": "",
         "message": read_error,
     }
-    if listed.live:
-        facts["live"] = listed.live.id
-        facts["run_tag"] = listed.live.tags.get(RUN_TAG, "")
-    if listed.deleted:
-        facts["soft_deleted"] = listed.deleted.to_json()
+    if live:
+        facts["live"] = live.id
+        facts["run_tag"] = live.tags.get(RUN_TAG, "")
+    if deleted:
+        facts["soft_deleted"] = deleted.to_json()
     if name_check is not None:
         facts["free"] = name_check.available
         facts["reason"] = name_check.reason
         facts["message"] = name_check.message
     return facts
+
+
+async def _find_deleted_namesake(
+    ctx: StepContext, name: str, *, is_needed: bool
+) -> DeletedHsm | None:
+    """Return the soft-deleted HSM that has a name, if a list shows one. Its id isn't known.
+
+    Raises:
+        AzureError: transient; the list failed, and `is_needed` says that nothing else shows
+            whether the name is in use.
+    """
+    try:
+        return find_named(await ctx.cloud.hsms.deleted(), name)
+    except AzureError as error:
+        if is_needed and error.transient:
+            raise
+        return None
 
 
 async def observe_target_place(ctx: StepContext) -> dict[str, Any]:

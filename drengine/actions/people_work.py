@@ -17,7 +17,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm
 from drengine.errors import AzureError, Waiting
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import HsmResource
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.findings import format_names, ok
 from drengine.model.follow_up import mark_tasks
@@ -196,7 +196,7 @@ async def _find_target(ctx: StepContext) -> HsmResource | None:
     """Return the target, or None. Without the input `resource_group`, all HSMs are searched."""
     if ctx.inputs.get("resource_group"):
         return await target_hsm(ctx)
-    return find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    return await ctx.cloud.hsms.find(ctx.target.name)
 
 
 PEOPLE_WORK: Final = PeopleWork(

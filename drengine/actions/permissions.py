@@ -34,7 +34,7 @@ from drengine.model.azure_actions import (
 )
 from drengine.model.backup_folders import folder_prefix
 from drengine.model.catalogue import ActionSpec, Needs
-from drengine.model.cloud import Permission, StorageTarget, find_named
+from drengine.model.cloud import Permission, StorageTarget
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.endpoints import Endpoint
 from drengine.model.findings import Finding, Refusal, Severity, format_names, warn
@@ -199,8 +199,7 @@ async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
     if deleted := (ctx.plan.get("deleted") or {}).get("hsm_id"):
         # Its own role assignments and locks were deleted with it: only its group's apply.
         return {"resource_group": group_of(str(deleted)), "target_hsm": ""}
-    hsms, _ = await try_read(ctx.cloud.hsms.all())
-    hsm = find_named(hsms or (), name)
+    hsm, _ = await try_read(ctx.cloud.hsms.find(name))
     return {"resource_group": group_of(hsm.id)} if hsm else {}
 
 
@@ -558,7 +557,7 @@ async def _check_hsm_roles(ctx: StepContext, input_name: str, actions: set[str])
     The HSM's own role assignments decide. For a deleted target, those in the inventory do. There is
     no warning if the HSM isn't listed, or if its roles don't give a definite answer.
     """
-    hsm = find_named(await ctx.cloud.hsms.all(), str(ctx.inputs.get(input_name) or ""))
+    hsm = await ctx.cloud.hsms.find(str(ctx.inputs.get(input_name) or ""))
     if hsm is None:
         is_deleted = input_name == "target_hsm" and "deleted" in ctx.plan
         return await _check_recorded_roles(ctx, actions) if is_deleted else []

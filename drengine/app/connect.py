@@ -15,7 +15,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, cast
 
-from drengine.actions.action import Objects
 from drengine.actions.hsm.tenant import login_hint
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
@@ -44,8 +43,11 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, sha256_hex
 from drengine.model.findings import Findings
 from drengine.model.ids import is_same_id
+from drengine.model.inventory import Inventory
+from drengine.model.known_estate import know_estate
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.secret import USER_DELEGATION
+from drengine.model.silence import Silence
 from drengine.shell import command
 
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
@@ -192,7 +194,11 @@ async def signed_in(
     only_reads: bool = False,
     loads: Sequence[str] = (),
     inputs: Mapping[str, Json] | None = None,
-    objects: Objects | None = None,
+    inventory: Inventory | None = None,
+    signed_ids: Sequence[str] = (),
+    lost_region: str = "",
+    silence: Silence | None = None,
+    is_urgent: bool = False,
     hsms: Sequence[str] = (),
     standbys_of: str | None = None,
     outage_seconds: float = 0.0,
@@ -204,7 +210,9 @@ async def signed_in(
         only_reads: refuse every request that changes something, as in a tabletop.
         loads: modules to import in the background during the first long operation.
         inputs: the runbook's inputs; their HSMs are searched in all readable subscriptions.
-        objects: has the inventory that `inputs` names, which locates its HSM without a search.
+        inventory, signed_ids: the HSMs in them are read by their ids, without a search.
+        lost_region: the region that a person has named as lost, if any.
+        silence: limits how long reads hang, if something is declared lost or `is_urgent` is set.
         hsms: names of further HSMs to find.
         standbys_of: the HSM whose standbys are found, too; an empty name means every HSM.
         outage_seconds, manager_outage_seconds: how long a read waits in total for a network that
@@ -226,9 +234,21 @@ async def signed_in(
     session = replace(session, patience=patience)
     if only_reads or sign_in.view:
         session.transport.allow_only_reads()
+    estate = know_estate(
+        inputs or {},
+        inventory or {},
+        subscription=session.subscription,
+        signed_ids=signed_ids,
+        lost_region=lost_region,
+    )
+    if silence is not None and (is_urgent or estate.lost_hsm or estate.lost_region):
+        silence.lost_region = estate.lost_region
+        silence.locate(estate.regions)
+        session.transport.silence = silence
     other_subscription_ids = other_subscriptions(inputs or {}, session.subscription)
     async with AzureCloud(session, loads, other_subscription_ids) as cloud:
-        hsm_ids = _inventory_hsm_ids(inputs or {}, objects) if objects else ()
+        cloud.know(estate)
+        hsm_ids = [hsm.id for hsm in estate.hsms if hsm.recorded]
         cloud.look_for((*hsms, *_hsm_names(inputs or {})), hsm_ids, standbys_of=standbys_of)
         identity = await cloud.identity.whoami()
         if warning := await session.fetch_tokens_early():
@@ -276,18 +296,20 @@ def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:
     return [hsm for hsm in hsms if isinstance(hsm, str)]
 
 
-def _inventory_hsm_ids(inputs: Mapping[str, Json], objects: Objects) -> list[str]:
-    """Return a list with the resource id of the HSM in the input `inventory`.
+def inventory_in(inputs: Mapping[str, Json], store: JournalStore) -> Inventory:
+    """Return the inventory that a plan's inputs name, by a stored file or by a path.
 
-    The list is empty if there is no such input, or it can't be read. That is no error here, because
-    planning refuses a bad inventory.
+    It is empty if there is none, or it can't be read. That is no error here, because planning
+    refuses a bad inventory.
     """
-    inventory_file = inputs.get("inventory")
-    if not isinstance(inventory_file, Mapping):
-        return []
+    file = inputs.get("inventory") or inputs.get("previous_inventory")
     with suppress(DrError, KeyError, TypeError):
-        return [str(read_inventory(objects, inventory_file)["hsm"]["id"])]
-    return []
+        if isinstance(file, str):
+            file = store_input_file(store, file)
+        if isinstance(file, Mapping):
+            inventory = read_inventory(store, file)
+            return inventory if isinstance(inventory.get("hsm"), dict) else {}
+    return {}
 
 
 def other_subscriptions(inputs: Mapping[str, Json], own: str) -> list[str]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
+
+from drengine.model.silence import Silence
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind, Cloud
@@ -24,9 +26,11 @@ class SignIn:
             `estate_tenant` sets it if that default is in another tenant than the HSM.
         view: changes what reads return, to simulate a loss. Such a session can only read.
         plans_for: with `view`, the principal to check in place of the signed-in principal.
+        silence: what hasn't responded, so that the sessions of one command wait for it only once.
     """
 
     kind: AuthKind | None = None
     subscription: str = ""
     view: Callable[[Cloud], Cloud] | None = None
     plans_for: str = ""
+    silence: Silence = field(default_factory=Silence, compare=False, repr=False)

@@ -5,7 +5,7 @@ Loading an SDK takes longer than these requests.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -15,6 +15,7 @@ from drengine.azure.answers import ServiceResponse
 from drengine.azure.operations import RequestSender
 from drengine.azure.pipeline import Pipeline
 from drengine.model.canonical import JsonObject
+from drengine.model.ids import region_key
 
 T = TypeVar("T")
 
@@ -124,6 +125,7 @@ class ArmDocuments:
                 page = await self._fetch(url)
                 if not isinstance(page.get("value"), list):
                     break  # not a page: the pipeline reports it
+                self._note_regions(page["value"])
                 entries += map(keep, page["value"])
                 url = str(page.get("nextLink") or "")
             return entries
@@ -138,6 +140,15 @@ class ArmDocuments:
         return await self.pipeline.send(
             what, lambda: self._resource_manager().send_request(request)
         )
+
+    def _note_regions(self, docs: Sequence[Any]) -> None:
+        """Remember where listed resources are, so that a silent region is waited for only once."""
+        silence = self.pipeline.transport.silence
+        if silence is None:
+            return
+        for doc in docs:
+            if isinstance(doc, dict) and doc.get("id") and doc.get("location"):
+                silence.locate({str(doc["id"]).lower(): region_key(str(doc["location"]))})
 
     async def _fetch(self, url: str, question: JsonObject | None = None) -> dict[str, Any]:
         """GET `url`, or POST `question`; return the JSON body. The pipeline checks the status.

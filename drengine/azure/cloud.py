@@ -25,6 +25,7 @@ from drengine.azure.subscription import ArmSubscription
 from drengine.azure.tenant import Tenant
 from drengine.azure.vaults import KeyVaults
 from drengine.errors import GuardError
+from drengine.model.known_estate import KnownEstate
 
 
 class AzureCloud:
@@ -78,6 +79,10 @@ class AzureCloud:
             GuardError: the host is not a Managed HSM of this cloud.
         """
         return self._hsm(uri)
+
+    def know(self, estate: KnownEstate) -> None:
+        """Read the HSMs of this estate by their ids from now on."""
+        self._hsms.places.know(estate)
 
     def look_for(
         self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None

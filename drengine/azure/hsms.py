@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
@@ -16,8 +16,8 @@ from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import conflicts_as_transient
-from drengine.azure.tenant import Tenant
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.azure.tenant import ALL_SUBSCRIPTIONS, Tenant
+from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import (
     DeletedHsm,
@@ -29,15 +29,18 @@ from drengine.model.cloud import (
     Operation,
     find_named,
 )
-from drengine.model.gather import Listing, gather
-from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.model.gather import Listing, each, gather
+from drengine.model.ids import group_id, group_of, is_same_id, part_of_id, region_key
 from drengine.model.key_users import gap_text
+from drengine.model.known_estate import KnownEstate, KnownHsm, RecordedHsm, is_hsm_id
 from drengine.model.standby import OF_TAG
 
 T = TypeVar("T")
 
 API_VERSION: Final = "2026-05-15"
+_FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
+_TOO_MANY: Final = 429
 _INTERNAL_ERROR: Final = 500
 _NO_GROUP: Final = "ResourceGroupNotFound"
 _ABSENT: Final = frozenset({"ResourceNotFound", _NO_GROUP, "NotFound", "404"})
@@ -78,6 +81,35 @@ _NOT_WRITTEN_PROPERTIES: Final = frozenset(
 """The properties that the specification marks as read-only, and `createMode`."""
 
 
+@dataclass(slots=True)
+class _Lookup:
+    """What the reads of one HSM have shown so far.
+
+    Attributes:
+        missing_at: the places at which Azure says that it doesn't exist.
+        silence: the error of a read by id that its region didn't respond to.
+        errors: those of the other reads that failed.
+        list_error: the one among them of a list of existing HSMs.
+    """
+
+    live: HsmResource | None = None
+    missing_at: list[KnownHsm] = field(default_factory=list)
+    silence: AzureError | None = None
+    errors: list[AzureError] = field(default_factory=list)
+    list_error: AzureError | None = None
+
+    def note(self, error: AzureError) -> None:
+        """Keep the error of a failed read. A failed sign-in is raised, because no read can work."""
+        if isinstance(error, NotAuthorized) and error.status != _FORBIDDEN:
+            raise error
+        self.errors.append(error)
+
+    @property
+    def transient_error(self) -> AzureError | None:
+        """The first error that a later read may avoid, if there is one."""
+        return next((error for error in self.errors if error.transient), None)
+
+
 class ArmHsms:
     """Implements `ports.ManagedHsms`. HSMs are listed in the subscriptions of `Tenant.listed`."""
 
@@ -89,14 +121,112 @@ class ArmHsms:
         self._provider = _provider_path(tenant.own)
 
     async def get(self, resource_group: str, name: str) -> HsmResource | None:
+        try:
+            return await self._read(resource_group, name)
+        except AzureError as error:
+            recorded = self._stand_in(name) if _is_silence(error) else None
+            if recorded is None:
+                raise
+            if not is_same_id(recorded.id, unquote(self._path(resource_group, name))):
+                raise
+            return recorded
+
+    async def _read(self, resource_group: str, name: str) -> HsmResource | None:
         what = f"reading the Managed HSM {name}"
         path = self._path(resource_group, name)
         doc = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
         return None if doc is None else self._parse_hsm(doc)
 
+    def _stand_in(self, name: str) -> RecordedHsm | None:
+        """Return an HSM as its inventory has it, but only if a person has declared it lost."""
+        if not self.places.is_declared_lost(name):
+            return None
+        for place in self.places.of(name):
+            if place.recorded is not None:
+                return replace(place.recorded, resource_group=self._group_name(place.id))
+        return None
+
+    async def find(self, name: str) -> HsmResource | None:
+        """Return an existing HSM. This is the part of `trace` that doesn't ask why one is missing.
+
+        Raises:
+            AzureError: its region doesn't respond, or neither its id nor a list could be read.
+        """
+        lookup = await self._look_up(name, self.places.of(name))
+        if lookup.live or self.places.is_declared_lost(name):
+            return lookup.live
+        if lookup.silence is not None:
+            raise lookup.silence
+        failure = lookup.transient_error or lookup.list_error
+        if failure is not None and not lookup.missing_at:
+            raise failure
+        return None
+
+    async def _look_up(self, name: str, places: Sequence[KnownHsm]) -> _Lookup:
+        """Read an HSM at its known places. If it isn't there, search the list for it."""
+        lookup = await self._read_by_id(name, places)
+        if lookup.live is not None:
+            return lookup
+        listing = await self._list_located(self._list_live)
+        lookup.live = find_named(listing.entries, name)
+        if lookup.live is not None:
+            return _Lookup(lookup.live)
+        for error in listing.gaps.values():
+            lookup.note(error)
+            lookup.list_error = error
+        # Resource Graph may have supplied its id meanwhile, and a list omits a lost region.
+        read_ids = {place.id.lower() for place in places}
+        learned = [place for place in self.places.of(name) if place.id.lower() not in read_ids]
+        return await self._read_by_id(name, learned, lookup)
+
+    async def _read_by_id(
+        self, name: str, places: Sequence[KnownHsm], lookup: _Lookup | None = None
+    ) -> _Lookup:
+        """Read an HSM at each place until it is found. Such a read is never filtered."""
+        lookup = lookup or _Lookup()
+        for place in places:
+            try:
+                lookup.live = await self._read(group_of(place.id), name)
+            except AzureError as error:
+                if _is_silence(error):
+                    lookup.silence = error
+                else:
+                    lookup.note(error)
+                continue
+            if lookup.live is not None:
+                return _Lookup(lookup.live)
+            lookup.missing_at.append(place)
+        if lookup.silence is not None:
+            lookup.live = self._stand_in(name)
+        return lookup
+
     async def all(self) -> Sequence[HsmResource]:
         """Return the HSMs of the subscriptions in `Tenant.listed`; raise if a list fails."""
-        return (await self._list_live(await self.places.subscriptions_to_list())).require_all()
+        return (await self._list_located(self._list_live)).require_all()
+
+    async def listing(self) -> Listing[HsmResource]:
+        """Return the listed HSMs, and the known ones that a list lacks but that can be read."""
+        listing = await self._list_located(self._list_live)
+        unlisted = self.places.names - {hsm.name.lower() for hsm in listing.entries}
+        lookups = await each(
+            lambda name: self._read_by_id(name, self.places.of(name)), sorted(unlisted)
+        )
+        by_subscription = {key: list(hsms) for key, hsms in listing.by_subscription.items()}
+        for hsm in filter(None, (lookup.live for lookup in lookups)):
+            by_subscription.setdefault(part_of_id(hsm.id, "subscriptions"), []).append(hsm)
+        return Listing(by_subscription, listing.gaps)
+
+    async def _list_located(
+        self, read: Callable[[Sequence[str]], Awaitable[Listing[T]]]
+    ) -> Listing[T]:
+        """List the subscriptions of the session's HSMs. A failed search for them is a gap."""
+        gaps = {}
+        try:
+            await self.places.search_if_pending()
+        except AzureError as error:
+            gaps[ALL_SUBSCRIPTIONS] = error
+        listing = await read(self._tenant.listed)
+        return Listing(listing.by_subscription, {**gaps, **listing.gaps})
 
     async def locate(
         self, names: Sequence[str], ids: Sequence[str] = (), *, standbys_of: str = ""
@@ -125,7 +255,7 @@ class ArmHsms:
 
     async def deleted(self) -> Sequence[DeletedHsm]:
         """Return the soft-deleted HSMs in `Tenant.listed`; raise `AzureError` if a list fails."""
-        return (await self._list_deleted(await self.places.subscriptions_to_list())).require_all()
+        return (await self._list_located(self._list_deleted)).require_all()
 
     async def survey(self) -> HsmSurvey:
         """Return the existing and soft-deleted HSMs of all subscriptions that the caller can see.
@@ -151,23 +281,87 @@ class ArmHsms:
     async def trace(self, name: str, resource_id: str = "", region: str = "") -> HsmTrace:
         """Find out whether an HSM exists, is soft-deleted or is gone, in any subscription.
 
-        The HSM is read by its id first. Then its name's availability is checked, and last all
-        subscriptions are listed. A failed read is not raised.
+        It is read by its id wherever that is known. Only if that doesn't find it are lists read and
+        its name checked. The search of all subscriptions comes last.
 
-        Returns:
-            A trace with `live`, `deleted` or `why_unknown` set. If none is set, the HSM is gone.
+        Raises:
+            NotAuthorized: the sign-in has failed. No other failed read is raised.
         """
-        direct = await self._read_directly(name, resource_id, region)
-        if direct.live or direct.deleted:
-            return direct
+        places = self.places.of(name, KnownHsm(resource_id, region_key(region)))
+        lookup = await self._look_up(name, places)
+        if lookup.live is not None:
+            return HsmTrace(live=lookup.live, is_silent=lookup.silence is not None)
+        if lookup.silence is not None:
+            # Neither a list nor the name check shows what a region holds that doesn't respond.
+            return self._trace_silence(name, lookup.silence)
+
+        deleted, is_missing = await self._read_deleted(name, lookup)
+        if deleted is not None:
+            return HsmTrace(deleted=deleted)
+        is_gone = is_missing and all(place in lookup.missing_at for place in places)
+        listing = await self._list_located(self._list_deleted)  # it may have moved before that
+        if deleted := find_named(listing.entries, name):
+            return HsmTrace(deleted=deleted)
+        for error in listing.gaps.values():
+            lookup.note(error)
+
         try:
             is_available: bool | None = (await self.check_name(name)).available
         except AzureError:
             is_available = None
         if is_available:  # an HSM keeps its name until it is purged
             return HsmTrace(is_name_available=True)
-        if direct.is_gone and is_available is None:
-            return direct  # nothing suggests that it is elsewhere, so the tenant isn't searched
+        if is_gone and is_available is None:
+            return HsmTrace()  # nothing suggests that it is elsewhere, so the tenant isn't searched
+        failure = None if is_gone else lookup.transient_error
+        if failure is not None:
+            awaited = None if self.places.is_declared_lost(name) else failure
+            return HsmTrace(None, None, is_available, gap_text(failure), failure=awaited)
+        hsm_id = next((place.id for place in places if place.region), resource_id)
+        return await self._search_tenant(name, hsm_id, is_available=is_available, is_gone=is_gone)
+
+    def _trace_silence(self, name: str, error: AzureError) -> HsmTrace:
+        """Return the trace of an HSM whose region doesn't respond, and that has no stand-in."""
+        why = f"its region doesn't respond ({gap_text(error)})"
+        if self.places.is_declared_lost(name):
+            return HsmTrace(why_unknown=why, is_silent=True)
+        error.hint = error.hint or (
+            f"If the region of {name} is lost and you can't wait for it, state that: drengine"
+            f" recover asks you, and a rebuild or a takeover has the input written_off={name}"
+        )
+        return HsmTrace(why_unknown=why, is_silent=True, failure=error)
+
+    async def _read_deleted(self, name: str, lookup: _Lookup) -> tuple[DeletedHsm | None, bool]:
+        """Read a missing HSM among the soft-deleted ones of each region where it was seen.
+
+        Returns:
+            The soft-deleted HSM or None, and whether Azure says that there is none.
+        """
+        places = [place for place in lookup.missing_at if place.region]
+        is_missing = bool(places)
+        for place in places:
+            provider = _provider_path(part_of_id(place.id, "subscriptions"))
+            path = f"{provider}/locations/{quote(place.region)}/deletedManagedHSMs/{quote(name)}"
+            what = f"reading the soft-deleted Managed HSM {name}"
+            try:
+                doc = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
+            except AzureError as error:
+                lookup.note(error)
+                is_missing = False
+                continue
+            if doc is not None:
+                return parse_deleted_hsm(doc), False
+        return None, is_missing
+
+    async def _search_tenant(
+        self, name: str, resource_id: str, *, is_available: bool | None, is_gone: bool
+    ) -> HsmTrace:
+        """Search all subscriptions for an HSM.
+
+        Parameters:
+            is_available: the result of the name check; None if there is none.
+            is_gone: direct reads show that it is gone from where it was last seen.
+        """
         try:
             async with asyncio.timeout(_SURVEY_SECONDS):
                 survey = await self.survey()
@@ -182,7 +376,7 @@ class ArmHsms:
             return HsmTrace(live=live, is_name_available=is_available)
         if deleted:
             return HsmTrace(deleted=deleted, is_name_available=is_available)
-        if direct.is_gone:
+        if is_gone:
             return HsmTrace(is_name_available=is_available)
         if is_available is False:
             reason = "its name is in use, but no list that you can read shows it"
@@ -193,30 +387,6 @@ class ArmHsms:
         return HsmTrace(
             is_name_available=is_available, why_unknown=f"{reason}. {_READER_ROLE_HINT}"
         )
-
-    async def _read_directly(self, name: str, resource_id: str, region: str) -> HsmTrace:
-        """Read an HSM by its id and, if it is missing, look for it among the region's deleted HSMs.
-
-        Unlike a list, such a read is never filtered by permission. The result has `why_unknown` if
-        a read fails, or a needed id or region is empty. It is empty if both reads return 404.
-        """
-        if not resource_id:
-            return HsmTrace(why_unknown="its resource id is not known")
-        try:
-            if live := await self.get(resource_id.partition("/providers/")[0], name):
-                return HsmTrace(live=live)
-            if not region:
-                return HsmTrace(why_unknown="its region is not known")
-            provider = _provider_path(part_of_id(resource_id, "subscriptions"))
-            doc = await self._documents.find(
-                f"reading the soft-deleted Managed HSM {name}",
-                f"{provider}/locations/{quote(region_key(region))}/deletedManagedHSMs/{quote(name)}",
-                API_VERSION,
-                absent=_ABSENT,
-            )
-        except AzureError as error:
-            return HsmTrace(why_unknown=error.message)
-        return HsmTrace(deleted=None if doc is None else parse_deleted_hsm(doc))
 
     async def _list_live(self, subscriptions: Sequence[str]) -> Listing[HsmResource]:
         what = "listing the Managed HSMs"
@@ -231,8 +401,7 @@ class ArmHsms:
     async def _list_names(self, subscriptions: Sequence[str]) -> Listing[str]:
         """Return the lower-case names of the HSMs in each subscription, soft-deleted ones included.
 
-        A failure to list the deleted HSMs is ignored, unless it is transient. Other failures are in
-        the listing's `gaps`.
+        A failure to list the deleted HSMs is ignored. Other failures are in the listing's `gaps`.
         """
         live = await self._list_live(subscriptions)
         deleted = await self._list_deleted(list(live.by_subscription))
@@ -242,15 +411,17 @@ class ArmHsms:
             names[subscription] += [
                 hsm.name.lower() for hsm in deleted.by_subscription.get(subscription, ())
             ]
-        transient = {place: error for place, error in deleted.gaps.items() if error.transient}
-        return Listing(names, {**transient, **live.gaps})
+        return Listing(names, live.gaps)
 
     def _parse_hsm(self, doc: Mapping[str, Any]) -> HsmResource:
-        """Parse an HSM. If it is in another subscription, its resource group is named by its id."""
         hsm = parse_hsm(doc)
-        if is_same_id(part_of_id(hsm.id, "subscriptions"), self._subscription):
-            return hsm
-        return replace(hsm, resource_group=hsm.id.partition("/providers/")[0])
+        return replace(hsm, resource_group=self._group_name(hsm.id))
+
+    def _group_name(self, hsm_id: str) -> str:
+        """Return the name of an HSM's resource group; its id if it is in another subscription."""
+        if is_same_id(part_of_id(hsm_id, "subscriptions"), self._subscription):
+            return part_of_id(hsm_id, "resourceGroups")
+        return hsm_id.partition("/providers/")[0]
 
     async def check_name(self, name: str) -> NameCheck:
         what = f"asking whether the name {name} is free"
@@ -329,6 +500,11 @@ class ArmHsms:
         return f"{group}/providers/Microsoft.KeyVault/managedHSMs/{quote(name)}"
 
 
+def _is_silence(error: AzureError) -> bool:
+    """Return whether a read by id failed the way it does when its region is down."""
+    return error.transient and error.status != _TOO_MANY
+
+
 def _why_lists_prove_nothing(survey: HsmSurvey, resource_id: str) -> str:
     """Return why an HSM may exist although the survey of all subscriptions didn't find it.
 
@@ -349,7 +525,7 @@ def _provider_path(subscription: str) -> str:
 
 
 class HsmLocator:
-    """Finds the subscriptions that contain a session's HSMs, and adds them to `Tenant.listed`.
+    """Keeps the ids of a session's HSMs, and adds their subscriptions to `Tenant.listed`.
 
     Listing every subscription for each read would take hundreds of requests, so they are found
     once.
@@ -366,6 +542,41 @@ class HsmLocator:
         self._names_in = names_in
         self._pending: Callable[[], Awaitable[object]] | None = None
         self._searching = asyncio.Lock()
+        self._known: list[KnownHsm] = []
+        self._lost_hsm = ""
+
+    def know(self, estate: KnownEstate) -> None:
+        """Remember where an estate's HSMs are, and which of them a person has declared lost."""
+        self._known += estate.hsms
+        self._lost_hsm = estate.lost_hsm
+
+    @property
+    def names(self) -> set[str]:
+        """The lower-case names of the HSMs whose ids are known."""
+        return {hsm.name.lower() for hsm in self._known}
+
+    def of(self, name: str, *more: KnownHsm) -> list[KnownHsm]:
+        """Return each place once where an HSM may be, including those in `more` that have an id."""
+        by_id: dict[str, KnownHsm] = {}
+        for place in (*self._known, *more):
+            if place.name.lower() != name.lower() or not place.id:
+                continue
+            earlier = by_id.get(place.id.lower(), place)
+            by_id[place.id.lower()] = KnownHsm(
+                earlier.id, earlier.region or place.region, earlier.recorded or place.recorded
+            )
+        return list(by_id.values())
+
+    def is_declared_lost(self, name: str) -> bool:
+        """Return whether a person has stated that an HSM, or its region, is lost."""
+        return bool(name) and name.lower() == self._lost_hsm
+
+    def _remember(self, rows: Iterable[Mapping[str, Any]]) -> None:
+        """Keep the ids that Resource Graph shows: it still responds when a region doesn't."""
+        for row in rows:
+            hsm = KnownHsm(str(row.get("id") or ""))
+            if is_hsm_id(hsm.id) and hsm not in self._known:
+                self._known.append(hsm)
 
     def look_for(
         self, names: Sequence[str], ids: Sequence[str], *, standbys_of: str | None
@@ -390,24 +601,22 @@ class HsmLocator:
         `source` is empty, the standbys of all HSMs count. Otherwise those of other HSMs are left
         out, because an outage in another team's subscription must not stop the recovery of this
         HSM.
-
-        Raises:
-            AzureError: such a subscription could not be listed because of a transient error.
         """
         rows = await self._search_graph("searching for standby HSMs", _STANDBYS_QUERY)
-        await self._add(
-            _subscription_of(row)
+        standbys = [
+            row
             for row in rows
             if source.lower() in ("", str((row.get("tags") or {}).get(OF_TAG)).lower())
-        )
+        ]
+        self._remember(standbys)
+        await self._add(map(_subscription_of, standbys))
 
-    async def subscriptions_to_list(self) -> Sequence[str]:
-        """Return the subscriptions to list HSMs in, after any search that `look_for` deferred."""
+    async def search_if_pending(self) -> None:
+        """Run the search that `look_for` has deferred, unless it has already succeeded."""
         async with self._searching:
             if self._pending is not None:
                 await self._pending()
                 self._pending = None
-        return self._tenant.listed
 
     async def locate(self, names: Sequence[str], ids: Sequence[str]) -> dict[str, str]:
         """Add the subscriptions of the HSMs with these names or resource ids to `Tenant.listed`.
@@ -419,7 +628,7 @@ class HsmLocator:
                 names, but that can't be read.
 
         Raises:
-            AzureError: a read failed transiently. Continuing would make an existing HSM look lost.
+            AzureError: the subscriptions can't be listed now, so an existing HSM would look lost.
         """
         unreadable = await self._add(part_of_id(hsm_id, "subscriptions") for hsm_id in ids)
         unlocated = {name.lower() for name in names} - {
@@ -436,6 +645,7 @@ class HsmLocator:
         if unlocated:
             rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
             indexed = {str(row.get("name")).lower(): _subscription_of(row) for row in rows}
+            self._remember(row for row in rows if str(row.get("name")).lower() in unlocated)
             unreadable |= await self._add(indexed[name] for name in unlocated & indexed.keys())
             unlocated -= indexed.keys()
         if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created
@@ -451,13 +661,13 @@ class HsmLocator:
     async def _add(self, subscriptions: Iterable[str]) -> dict[str, str]:
         """Add the readable subscriptions to `Tenant.listed`; return id -> error for the others.
 
-        Only a transient failure raises: a subscription that was deleted together with the HSM must
-        not stop a recovery.
+        After a transient failure, a subscription is added, too: later lists then report it as a
+        gap. One that was deleted together with the HSM must not stop a recovery.
         """
         listing = await self._names_in(self._not_yet_listed(subscriptions))
-        _raise_transient(listing.gaps)
-        self._tenant.add_subscriptions(listing.by_subscription)
-        return {subscription: error.message for subscription, error in listing.gaps.items()}
+        failing = [key for key, error in listing.gaps.items() if error.transient]
+        self._tenant.add_subscriptions([*listing.by_subscription, *failing])
+        return {key: error.message for key, error in listing.gaps.items() if key not in failing}
 
     def _not_yet_listed(self, subscriptions: Iterable[str]) -> list[str]:
         """Return the subscription ids that `Tenant.listed` lacks, sorted, in lower case."""

@@ -40,7 +40,14 @@ from drengine.azure.endpoints import Endpoints, host_of
 from drengine.azure.request_log import Flight, RequestAttempt, attempting
 from drengine.azure.transport import SharedTransport
 from drengine.azure.versions import version_hint
-from drengine.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
+from drengine.errors import (
+    AzureError,
+    DrError,
+    NoResponse,
+    NotAuthorized,
+    Throttled,
+    UnknownOutcome,
+)
 from drengine.model.cloud import is_by_policy
 
 T = TypeVar("T")
@@ -316,6 +323,8 @@ class Pipeline:
         Parameters:
             waited: the seconds that this read has already waited between its tries.
         """
+        if isinstance(error, NoResponse):
+            return False
         is_throttled = error.status == _TOO_MANY and waited < self._patience.throttled_seconds
         outage_seconds = self._patience.outage_seconds
         if attempt.host() == self.endpoints.resource_manager_host:

@@ -91,7 +91,27 @@ class ManagedHsms(Protocol):
     """
 
     async def get(self, resource_group: str, name: str) -> HsmResource | None:
-        """Return an HSM; None if it or its resource group doesn't exist, or it is soft-deleted."""
+        """Return an HSM; None if it or its resource group doesn't exist, or it is soft-deleted.
+
+        If its region doesn't respond and a person has declared it lost, the result is the
+        `RecordedHsm` of its inventory. The same applies to `find`, `listing` and `trace`.
+        """
+
+    async def find(self, name: str) -> HsmResource | None:
+        """Return an existing HSM: by its id if the session knows that, and otherwise from a list.
+
+        None doesn't prove that it is gone, because Azure filters lists by permission: `trace` does.
+
+        Raises:
+            AzureError: its region doesn't respond, or neither its id nor a list could be read. That
+                is no error for an HSM that a person has declared lost.
+        """
+
+    async def listing(self) -> Listing[HsmResource]:
+        """Return what `all` returns, and the HSMs whose ids the session knows.
+
+        A failed list is not raised, but is in the result's `gaps`.
+        """
 
     async def all(self) -> Sequence[HsmResource]:
         """Return the HSMs of the session's subscription and of those that `locate` has added.
@@ -119,9 +139,10 @@ class ManagedHsms(Protocol):
     async def trace(self, name: str, resource_id: str = "", region: str = "") -> HsmTrace:
         """Find out whether an HSM exists, is soft-deleted or is gone, in any subscription.
 
-        Azure filters lists by permission, so an HSM that `all` and `deleted` lack may still exist.
-        It is gone only if its name is available, if direct reads return 404, or if the caller may
-        read the whole of each list that could have it. A failed read is not raised.
+        It is read by its id if that is given, or if the session knows it. It is gone only if its
+        name is available, if direct reads return 404, or if the caller may read the whole of each
+        list that could have it. A region that doesn't respond proves nothing. A failed read is not
+        raised.
 
         Parameters:
             resource_id, region: where it was last seen, if that is known.
@@ -148,7 +169,7 @@ class ManagedHsms(Protocol):
                 names, but that can't be read. It is empty if there is no such subscription.
 
         Raises:
-            AzureError: a subscription could not be read because of a transient error.
+            AzureError: the subscriptions could not be listed because of a transient error.
         """
 
     async def has_group(self, resource_group: str) -> bool:

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from types import SimpleNamespace
 from typing import Any, Final, Self
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, unquote, urlsplit
 
 import aiohttp
 from aiohttp.connector import Connection
@@ -45,9 +45,10 @@ from drengine.azure.request_log import (
 )
 from drengine.azure.versions import ApiVersions
 from drengine.clock import ACTIVITY
-from drengine.errors import AzureError, GuardError, InternalError, LabMismatch
+from drengine.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
 from drengine.model.addresses import is_loopback
 from drengine.model.cloud import Exchange
+from drengine.model.silence import ReadTarget, Silence
 
 LAB_HEADER: Final = "x-drengine-lab"
 MAX_BODY_BYTES: Final = 16 * 1024 * 1024
@@ -62,6 +63,7 @@ _MAX_HEADER_BYTES: Final = 64 * 1024  # signed status URLs of the resource manag
 _VERSION_REFUSALS: Final = frozenset({400, 404})
 _UNAUTHORIZED: Final = 401
 _TOO_MANY: Final = 429
+_FAULTS: Final = 500
 _PROXY_REFUSALS: Final = frozenset({403, 407, 502, 503, 504})
 _REQUEST_ID: Final = "x-ms-client-request-id"
 
@@ -155,6 +157,9 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         lab: whether responses must come from a lab.
         environ: the environment that sets the lab's proxy, the CAs and the API versions.
         total_seconds: the time limit of one request and its response.
+
+    Attributes:
+        silence: if it is set, it limits how long reads wait for a region that doesn't respond.
     """
 
     def __init__(
@@ -173,6 +178,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
         self._total_seconds = total_seconds
         self._checked_hosts: set[str] = set()
         self._only_reads = False
+        self.silence: Silence | None = None
         self._listener: AnswerListener | None = None
         self._kept_alive: AioHttpTransport | None = None
         self._single_use: AioHttpTransport | None = None
@@ -273,10 +279,47 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
             return await self._exchange(request, flight, config)
         budget = self._budget_of(host, flight.url)
         async with pace().turn(host, budget):
-            response = await self._exchange(request, flight, config)
+            response = await self._read_unless_silent(host, request, flight, config)
         if flight.status == _TOO_MANY:
             pace().slow_down(host, budget, retry_after_seconds(flight.headers))
         return response
+
+    async def _read_unless_silent(
+        self, host: str, request: Any, flight: Flight, config: dict[str, Any]
+    ) -> Any:
+        """Send a read, and wait for it only as long as `silence` allows.
+
+        Raises:
+            NoResponse: the read's region, resource or list is known not to respond.
+            ServiceRequestError, ServiceResponseError: no response came; it may be tried again.
+        """
+        silence = self.silence
+        target = self._target_of(host, flight)
+        if silence is None or target is None:
+            return await self._exchange(request, flight, config)
+        began = time.monotonic()
+        seconds = silence.seconds_for(target, began)
+        if seconds == 0:
+            raise _no_response_error(host)
+        try:
+            async with asyncio.timeout(seconds):
+                response = await self._exchange(request, flight, config)
+        except TimeoutError:
+            silence.note_hang(target, began, time.monotonic())
+            if silence.seconds_for(target, time.monotonic()) == 0:
+                raise _no_response_error(host) from None
+            raise _transport_error(flight, f"no response within {seconds:g} s") from None
+        if flight.status < _FAULTS:  # a gateway sends a 5xx in place of a region that is down
+            silence.note_response(target)
+        return response
+
+    def _target_of(self, host: str, flight: Flight) -> ReadTarget | None:
+        """Return what a read depends on; None if `silence` doesn't apply to it."""
+        if self.silence is None:
+            return None
+        if host != self._endpoints.resource_manager_host:
+            return self.silence.target_at_host(host)
+        return self.silence.target_at_manager(unquote(urlsplit(flight.url).path))
 
     def _budget_of(self, host: str, url: str) -> str:
         """Return the name of the rate limit that a read counts against.
@@ -547,6 +590,12 @@ def _is_proxy_refusal(flight: Flight) -> bool:
     That is a 403, 407, 502, 503 or 504 without a `Server` header.
     """
     return "server" not in flight.headers and flight.status in _PROXY_REFUSALS
+
+
+def _no_response_error(host: str) -> NoResponse:
+    attempt = current_attempt()
+    what = attempt.what if attempt else "reading"
+    return NoResponse(f"{what}: no response from {host}", transient=True)
 
 
 def _transport_error(flight: Flight, reason: str) -> ClientError:

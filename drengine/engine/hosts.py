@@ -33,7 +33,7 @@ from drengine.errors import AzureError, GuardError, UnknownOutcome
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import parse_canonical
 from drengine.model.catalogue import Repeat
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import HsmResource
 from drengine.model.ids import RunId, root_of
 from drengine.model.records import RecordType
 from drengine.model.run import RunState
@@ -117,7 +117,7 @@ async def _check_existing_hsm(pending: PendingSend, ctx: StepContext) -> Request
         HandedOver: the HSM's holder tag shows that another host has continued the run.
         GuardError: the tag could not be set for half an hour.
     """
-    listed = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    listed = await ctx.cloud.hsms.find(ctx.target.name)
     hsm = await ctx.cloud.hsms.get(listed.resource_group, listed.name) if listed else None
     if hsm is None:
         return None  # the action's own guard reports that

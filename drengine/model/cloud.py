@@ -711,18 +711,22 @@ def is_by_policy(refusal: str) -> bool:
 class HsmTrace:
     """Whether one HSM exists, is soft-deleted or is gone, as far as Azure shows it.
 
-    `why_unknown` is set only if `live` and `deleted` are both None. During a deletion or an
-    undelete, both `live` and `deleted` may be set, because both of Azure's lists may have the HSM.
+    At most one of `live`, `deleted` and `why_unknown` is set.
 
     Attributes:
         is_name_available: the result of the name check; None if there is none.
         why_unknown: what could not be read, and which permission is needed to read it.
+        is_silent: its region doesn't respond. That doesn't mean that it is lost. If a person has
+            declared it lost, `live` is what its inventory has recorded.
+        failure: the error behind `why_unknown`, if a later read may succeed and is worth the wait.
     """
 
     live: HsmResource | None = None
     deleted: DeletedHsm | None = None
     is_name_available: bool | None = None
     why_unknown: str = ""
+    is_silent: bool = False
+    failure: AzureError | None = None
 
     @property
     def is_gone(self) -> bool:

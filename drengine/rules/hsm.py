@@ -69,10 +69,11 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, text, advice),)
     written_off = hsm_name(str(ctx.inputs.get("written_off") or "")).lower()
     if source["exists"] and written_off == str(name).lower():
+        listed = f"{name} is still listed ({source['provisioning']}, {source['activation']})"
         still_listed = warn(
             rule,
-            f"{name} is still listed ({source['provisioning']}, {source['activation']}) and"
-            " the plan says that it is lost (written_off)",
+            describe_silent_source(facts)
+            or f"{listed} and the plan says that it is lost (written_off)",
             "If it comes back, two HSMs hold the same keys: stop, and decide which one to use.",
         )
         region = region_key(str(source.get("location") or ""))
@@ -93,6 +94,18 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = f"If it is only soft-deleted, recovering it is faster: {recover}"
         return (warn(rule, unknown, advice),)
     return (ok(rule, f"{name} is neither alive nor soft-deleted in any readable subscription"),)
+
+
+def describe_silent_source(facts: JsonObject) -> str:
+    """Return a sentence on a source whose region doesn't respond; empty if it does."""
+    if not (facts.get("source-unknown") or {}).get("from_inventory"):
+        return ""
+    source = facts["source-hsm"]
+    return (
+        f"{source['name']} can't be read, because {source['location']} doesn't respond. A person"
+        " has stated that it is lost; Azure hasn't confirmed that. Its state is shown as the"
+        " inventory recorded it"
+    )
 
 
 def describe_unknown_source(facts: JsonObject) -> str:

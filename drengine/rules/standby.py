@@ -10,7 +10,7 @@ from drengine.model.findings import Finding, Findings, block, format_count, form
 from drengine.model.known_inputs import as_names
 from drengine.model.standby import StandbyState
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of
-from drengine.rules.hsm import describe_unknown_source
+from drengine.rules.hsm import describe_silent_source, describe_unknown_source
 from drengine.shell import command, subscription_option
 
 _REGION: Final = "region"
@@ -271,7 +271,7 @@ def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
     if source["exists"]:
         text = f"{source['name']} is listed as {source['provisioning']}, {source['activation']}"
         advice = "Switch only if its region is lost, its keys are wrong, or others control it."
-        return (warn(rule, text, advice),)
+        return (warn(rule, describe_silent_source(facts) or text, advice),)
     if unknown := describe_unknown_source(facts):
         return (warn(rule, unknown, "Switch only if you know that it is lost."),)
     return (ok(rule, f"{source['name']} is neither alive nor soft-deleted"),)

@@ -21,6 +21,7 @@ from drengine.model.ids import RunId
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass
 from drengine.model.secret import Secret
+from support.fake_hsms import with_lookups
 
 RUN = RunId("r-0123456789ab")
 CONTAINER = "https://acct.blob.core.windows.net/backups"
@@ -78,7 +79,7 @@ def context(cloud: Any, *, inventory: Any = None, **more: Any) -> StepContext:
         root=RUN,
         step="step",
         run_class=RunClass.DRILL,
-        cloud=cloud,
+        cloud=with_lookups(cloud),
         where=_WHERE,
         objects=SimpleNamespace(get_object=lambda _: text),  # type: ignore[arg-type]
         secret=Secret,

@@ -51,7 +51,7 @@ from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import Irreversible, Needs, Parameter
-from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationState, find_named
+from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationState
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.run import WORK_LEFT
@@ -78,7 +78,7 @@ async def read_existing_hsm(ctx: StepContext) -> HsmResource:
     Raises:
         GuardError: there is no HSM of that name.
     """
-    hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    hsm = await ctx.cloud.hsms.find(ctx.target.name)
     if hsm is None:
         text = f"{ctx.target.name} is in no subscription that you can read"
         raise GuardError(f"{text}; nothing was sent", hint="Was it deleted? drengine recover")

@@ -24,7 +24,7 @@ from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import instance_key_name
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Consumer, HsmResource, Operation, find_named
+from drengine.model.cloud import Consumer, HsmResource, Operation
 from drengine.model.consumers import (
     SQL_SERVER,
     SWITCHED,
@@ -56,11 +56,10 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     raise_if_transient(search)
     known_consumers = await list_known_consumers(ctx, search)
     raise_if_transient(known_consumers.search)
-    hsms = await ctx.cloud.hsms.all()
-    regions = regions_of(find_named(hsms, ctx.target.name))
+    regions = regions_of(await ctx.cloud.hsms.find(ctx.target.name))
     reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx), no_groups=search.principals)
 
-    lost_region = await find_region_still_lost(ctx, find_named(hsms, ctx.source.name))
+    lost_region = await find_region_still_lost(ctx, await ctx.cloud.hsms.find(ctx.source.name))
     in_lost_region = [
         consumer for consumer in known_consumers.readable if consumer.location == lost_region
     ]

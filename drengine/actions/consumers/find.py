@@ -14,14 +14,13 @@ from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepCon
 from drengine.actions.key_use.key_users import find_users, with_roles_of
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
-from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Consumer, HsmResource, find_named
+from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import (
     DISK_SET,
     SQL_SERVER,
@@ -151,7 +150,7 @@ class _SwitchTarget:
 async def _describe_target(ctx: StepContext) -> _SwitchTarget:
     """Return the target HSM's name and regions, and the lost region, from the parameters."""
     name = str(ctx.values.get("target") or "")
-    regions = regions_of(find_named(await ctx.cloud.hsms.all(), name)) if name else set()
+    regions = regions_of(await ctx.cloud.hsms.find(name)) if name else set()
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
         regions = {region_key(str(ctx.values["location"]))}
     declared = await read_declared_loss(
@@ -357,7 +356,7 @@ async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
     target doesn't exist or isn't active, or if the operator may not list its keys (`unlisted`).
     """
     to_switch = ctx.plan["consumers"]["switched"]
-    hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    hsm = await ctx.cloud.hsms.find(ctx.target.name)
     facts: dict[str, Any] = {
         "target": ctx.target.name,
         "is_source": ctx.target.host == ctx.source.host,
@@ -487,8 +486,7 @@ async def find_predecessor_gaps(
     ]
     if not candidates:
         return []
-    live_hsms, _ = await try_read(ctx.cloud.hsms.all())
-    live_names = {hsm.name.lower() for hsm in live_hsms or ()}
+    live_names = {hsm.name.lower() for hsm in (await ctx.cloud.hsms.listing()).entries}
     if search.roles is None:
         search = await with_roles_of(ctx, ctx.target, search)
     with_role = {role.principal.lower() for role in search.roles or ()}

@@ -29,7 +29,6 @@ from drengine.model.cloud import (
     Instance,
     KeyVersion,
     RoleAssignment,
-    find_named,
 )
 from drengine.model.consumers import (
     AKS_CLUSTER,
@@ -211,7 +210,7 @@ class KeyStateReader:
         self._now_ms = now_ms
         self._before = before or BeforeLoss({})
         self._no_groups = no_groups | self._before.non_group_principals
-        self._hsms: Sequence[HsmResource] | None = None
+        self._hsms: dict[str, HsmResource | None] = {}
         self._access: dict[str, _KeyAccess] = {}
         self._is_hsm_ready = is_hsm_ready
         self._reading_hsms = asyncio.Lock()
@@ -367,9 +366,9 @@ class KeyStateReader:
         The reading is returned unchanged if Azure doesn't list the HSM.
         """
         async with self._reading_hsms:
-            if self._hsms is None:
-                self._hsms = await self._cloud.hsms.all()
-        resource = find_named(self._hsms, hsm.name)
+            if hsm.name not in self._hsms:
+                self._hsms[hsm.name] = await self._cloud.hsms.find(hsm.name)
+        resource = self._hsms[hsm.name]
         if resource is None:
             return reading
         lacks_region = lacks_hsm_in_region(consumer, regions_of(resource))

@@ -30,7 +30,7 @@ from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Consumer, FailoverGroup, Instance, Operation, find_named
+from drengine.model.cloud import Consumer, FailoverGroup, Instance, Operation
 from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, as_consumer, kind_of
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.follow_up import CONSUMERS, PROTECTORS, mark_tasks
@@ -125,8 +125,8 @@ class _LostHsmConsumers:
         result = replace(result, instances={**result.instances, **states}, errors=errors)
         if not any(_is_on_lost_hsm(state) for _, state in result.consumers):
             return result
-        hsms, _ = await try_read(ctx.cloud.hsms.all())
-        return replace(result, regions=regions_of(find_named(hsms or (), ctx.target.name)))
+        target, _ = await try_read(ctx.cloud.hsms.find(ctx.target.name))
+        return replace(result, regions=regions_of(target))
 
     async def _find(self, *, only_likely: bool) -> KeyUsers:
         """Search the tenant for the lost HSM's consumers, including the plan's instances.
@@ -293,10 +293,10 @@ async def _search_predecessors(ctx: StepContext) -> list[tuple[StepContext, _Sea
     ]
     if not names:
         return []
-    live_hsms, _ = await try_read(ctx.cloud.hsms.all())
     results = []
     for name in names:
-        if find_named(live_hsms or (), name):
+        live, _ = await try_read(ctx.cloud.hsms.find(name))
+        if live is not None:
             continue
         values = {"hsm": name, "written_off": ctx.values.get("written_off")}
         predecessor_ctx = replace(ctx, values=values, inputs={**ctx.inputs, "inventory": None})

@@ -49,7 +49,7 @@ from drengine.errors import AzureError, DrError, JournalError, Waiting
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of, with_reported
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import Operation, OperationState, OperationStatus, find_named
+from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.consumers import kind_of
 from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import (
@@ -380,8 +380,8 @@ class CheckReadiness(ReadAction):
         of the protected resources, and list those that could not be read.
         """
         await ctx.cloud.hsms.locate((), standbys_of=ctx.source.name)
-        hsms = await ctx.cloud.hsms.all()
-        hsm = find_named(hsms, ctx.source.name)
+        hsm = await ctx.cloud.hsms.find(ctx.source.name)
+        hsms = (await ctx.cloud.hsms.listing()).entries  # the inventory step reports a failed list
         standbys = standbys_for(ctx.source.name, hsms)
         own_inventory = {"sha256": ctx.values["inventory"], "path": "the inventory of this run"}
         ctx = _as_target(ctx, hsm.resource_group if hsm else "")

@@ -59,7 +59,6 @@ from drengine.model.cloud import (
     Operation,
     OperationState,
     OperationStatus,
-    find_named,
 )
 from drengine.model.findings import block, ok, warn
 from drengine.model.ids import is_same_id, part_of_id
@@ -228,7 +227,7 @@ async def _read_and_prove_copy(ctx: StepContext, uses: list[str]) -> HsmResource
 async def _trace_copy(ctx: StepContext) -> HsmTrace:
     """Return whether an HSM with the target's name exists, is soft-deleted or is gone.
 
-    If no list shows it, it is read by the id and region with which this run created it.
+    It is read by the id and region with which this run created it.
     """
     create_step = ctx.by_action.get(CREATE_ACTION)
     outputs = create_step.outputs if create_step else {}
@@ -482,7 +481,7 @@ async def _probe_unlisted_copy(ctx: StepContext, create_step: StepState) -> Prob
         late_ms = create_step.quiet_from_ms + CREATE.spec.quiet_ms - ctx.now_ms
         if late_ms > 0:
             return Busy(f"{name} was created, and is not to be seen yet", late_ms)
-        is_deleted = find_named(await ctx.cloud.hsms.deleted(), name) is not None
+        is_deleted = (await _trace_copy(ctx)).deleted is not None
         # A copy that was never seen was given no key. If Azure doesn't say, it counts as gone.
         if not is_deleted and await _is_name_taken(ctx, if_unknown=False):
             return Undecidable(

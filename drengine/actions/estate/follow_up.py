@@ -71,8 +71,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
             f"run {run} recovered {recovered_with['target_hsm']}, not {name}; nothing was sent",
             hint="Leave the input target_hsm out: it is taken from that run.",
         )
-    hsms = await ctx.cloud.hsms.all()
-    hsm = find_named(hsms, name)
+    hsm = await ctx.cloud.hsms.find(name)
     if hsm is None or hsm.activation_status != "Active":
         raise InputError(
             f"{name}, which run {run} recovered, is not an active HSM now, or you may not read"
@@ -94,7 +93,7 @@ async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
             _describe_loss(ctx, earlier) for earlier in as_names(ctx.values.get("earlier"))
         ],
         "hsm_id": hsm.id,
-        "lost_region": declared_region(recovery, hsms),
+        "lost_region": declared_region(recovery, (await ctx.cloud.hsms.listing()).entries),
         "removed_tags": [tag for tag, value in tags.items() if value is None],
         "sd_file": (recovered_with.get("sd_file") or {}).get("path", ""),
         "backup": backup_folder,

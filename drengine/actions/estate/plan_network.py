@@ -30,7 +30,7 @@ from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter
-from drengine.model.cloud import find_named, hsm_entry
+from drengine.model.cloud import hsm_entry
 from drengine.model.endpoints import (
     Endpoint,
     choose_first_endpoints,
@@ -356,13 +356,12 @@ def _update_endpoint(before: Endpoint, current: Endpoint, *, is_outdated: bool) 
 async def _read_written_off_source(ctx: StepContext) -> HsmEntry:
     """Return the HSM that the parameter `written_off` declares lost, as an inventory entry.
 
-    Azure still lists an HSM after the loss of its region. The result is empty without that
-    parameter, or if the HSM isn't listed.
+    The result is empty without that parameter, or if the HSM can't be read.
     """
     name = ctx.values.get("written_off")
     if not name:
         return {}
-    listed = find_named(await ctx.cloud.hsms.all(), str(name))
+    listed = await ctx.cloud.hsms.find(str(name))
     return hsm_entry(listed) if listed else {}
 
 

@@ -67,7 +67,7 @@ from drengine.errors import AzureError, InputError
 from drengine.model.azure_actions import DENY_ASSIGNMENT
 from drengine.model.canonical import JsonObject, decode, encode
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import Operation, OperationStatus, find_named
+from drengine.model.cloud import Operation, OperationStatus
 from drengine.model.findings import block, format_count, format_names, ok, warn
 from drengine.model.follow_up import CONSUMERS, FAILOVER_GROUPS
 from drengine.model.gather import each
@@ -433,7 +433,7 @@ class PutBack(Action):
             return Busy(f"Azure is working on {busy[0].title}")
         if not resources.due:
             return Present({}, "nothing is left that this run can create", by_anyone=True)
-        hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+        hsm = await ctx.cloud.hsms.find(ctx.target.name)
         if hsm is not None and hsm.provisioning_state.lower() == "updating":
             return Busy(f"{hsm.name} is being updated")
         return Absent(f"{resources.due[0].title} is missing")

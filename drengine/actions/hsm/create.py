@@ -20,7 +20,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.key_use.key_users import instances_path, users_of
-from drengine.actions.lookup.find_hsm import find_recorded_hsm
+from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import (
@@ -296,7 +296,8 @@ class CreateHsm(Action):
             state = hsm.provisioning_state
             return (block("hsm-deleted", f"{hsm.name} is still there: {state}"),)
         name = ctx.target.name
-        deleted = find_named(await ctx.cloud.hsms.deleted(), name)
+        listed, _ = await try_read(ctx.cloud.hsms.deleted())  # only for the date in the message
+        deleted = find_named(listed or (), name)
         until = f", soft-deleted until {deleted.scheduled_purge_date}" if deleted else ""
         return (ok("hsm-deleted", f"{name} is deleted{until}; the rollback doesn't purge it"),)
 
@@ -399,7 +400,7 @@ async def observe_old_name(ctx: StepContext) -> dict[str, Any]:
     """
     if not has_old_name(ctx):
         return {}
-    trace = await find_recorded_hsm(ctx, ctx.target.name)
+    trace = await find_hsm(ctx, ctx.target.name)
     if trace.live is None:
         return {"made": False, "refused": await _why_name_is_unavailable(ctx, trace)}
     if why := "; ".join(ownership_doubts(ctx, trace.live)):

@@ -23,7 +23,7 @@ from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import HsmResource, KeyVersion, find_named
+from drengine.model.cloud import HsmResource, KeyVersion
 from drengine.model.findings import format_names, ok, warn
 from drengine.model.follow_up import protect_command
 from drengine.model.gather import each, gather
@@ -86,7 +86,7 @@ async def observe_original(ctx: StepContext) -> dict[str, Any]:
     planned = ctx.plan["original"]
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
-    production = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    production = await ctx.cloud.hsms.find(ctx.source.name)
     existing_hsms = [production] if production else []
     problems = []
     if live and planned["alive"]:
@@ -301,7 +301,7 @@ class CheckOldHsmUnused(ReadAction):
 
 
 async def _has_standby_tags(ctx: StepContext, name: str) -> bool:
-    hsm = find_named(await ctx.cloud.hsms.all(), name)
+    hsm = await ctx.cloud.hsms.find(name)
     return hsm is not None and standby_of(hsm) is not None
 
 

@@ -26,7 +26,7 @@ from drengine.actions.action import (
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
 from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
-from drengine.actions.lookup.find_hsm import find_hsm, find_listed_hsm, find_recorded_hsm
+from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
@@ -49,7 +49,7 @@ _REBUILD_ADVICE: Final = (
 async def _trace_target(ctx: StepContext) -> HsmTrace:
     """Return whether the target HSM exists, is soft-deleted or is gone, or why that is unknown.
 
-    If no list shows it, it is looked up by the id and region that the plan has recorded.
+    It is read by the id and region that the plan has recorded.
     """
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
     resource_id, region = str(planned.get("hsm_id") or ""), str(planned.get("location") or "")
@@ -66,7 +66,7 @@ async def discover_deleted(ctx: StepContext) -> PlannedUndelete:
         InputError: no soft-deleted HSM has that name, or it is unknown whether one has.
     """
     name = str(ctx.values["hsm"])
-    trace = await find_recorded_hsm(ctx, name)
+    trace = await find_hsm(ctx, name)
     live, deleted = trace.live, trace.deleted
     if trace.why_unknown:
         raise InputError(
@@ -214,7 +214,7 @@ class RecoverDeleted(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Read the resource, then check that the HSM itself responds."""
-        live = (await find_listed_hsm(ctx, ctx.target.name)).live
+        live = (await _trace_target(ctx)).live
         if live is None:
             return Verified((block("recovered", f"{ctx.target.name} is not listed yet"),))
         if live.provisioning_state.lower() not in READY_STATES or not live.uri:

@@ -18,7 +18,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import HsmResource
 from drengine.model.endpoints import Endpoint, count_free_addresses, is_same_network, subnet_in
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
@@ -138,8 +138,7 @@ async def left_out_changes(ctx: StepContext) -> list[Change]:
     left_out = planned_network(ctx).get("left_out")
     if not left_out:
         return []
-    hsms, _ = await try_read(ctx.cloud.hsms.all())
-    hsm = find_named(hsms or (), ctx.target.name)
+    hsm, _ = await try_read(ctx.cloud.hsms.find(ctx.target.name))
     approved = set(map(str.lower, hsm.private_endpoints)) if hsm else set()
     endpoints = [
         Endpoint.from_json(omission["endpoint"]).for_hsm(ctx.target.name) for omission in left_out

@@ -21,7 +21,7 @@ from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import subscription_of_identity, target_hsm
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
-from drengine.model.cloud import HsmResource, find_named
+from drengine.model.cloud import HsmResource
 from drengine.model.extensions import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock
 from drengine.model.findings import format_names
 from drengine.model.ids import group_id, group_of, name_for_hsm, region_key
@@ -176,7 +176,7 @@ async def _read_target(ctx: StepContext, kind: type[T]) -> tuple[_Target, list[T
         if resource_group:
             resource = await target_hsm(ctx)
         else:
-            resource = find_named(await ctx.cloud.hsms.all(), name)
+            resource = await ctx.cloud.hsms.find(name)
         if resource is None:
             return hsm, [], "" if resource_group else f"{name} was not found"
         hsm = _Target(resource.id, resource.id, region_key(resource.location))

@@ -89,6 +89,7 @@ from drengine.model.key_users import (
     key_and_version,
     note_failure,
 )
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.lineage import LINEAGE, lineage_of, lineage_of_tags
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_entries, standby_of
@@ -168,8 +169,14 @@ async def take_inventory(
         await cloud.hsms.locate((), standbys_of=hsm_name)
     except AzureError as error:  # an outage of a standby's subscription must not stop an inventory
         note_failure(notes, "standbys in other subscriptions may be missing", "standbys", error)
-    hsms = await cloud.hsms.all()
-    hsm = _active_hsm(hsms, hsm_name)
+    hsm = _require_active(await cloud.hsms.find(hsm_name), hsm_name)
+    if isinstance(hsm, RecordedHsm):
+        text = f"the settings of {hsm.name} are those of its last inventory"
+        notes[f"{text}: its primary region doesn't respond"] = hsm.id
+    listing = await cloud.hsms.listing()
+    for gap in listing.gaps.values():
+        note_failure(notes, "new standbys may be missing", "standbys", gap)
+    hsms = listing.entries
     data = cloud.hsm(hsm.uri)
     keys, search, backups = await gather(
         data.keys(),
@@ -264,9 +271,8 @@ def _minimal_entry(key: KeyVersion) -> KeyEntry:
     }
 
 
-def _active_hsm(hsms: Sequence[HsmResource], hsm_name: str) -> HsmResource:
-    """Return the HSM of that name, or raise `InputError` if it isn't listed or isn't active."""
-    hsm = find_named(hsms, hsm_name)
+def _require_active(hsm: HsmResource | None, hsm_name: str) -> HsmResource:
+    """Return the HSM, or raise `InputError` if it wasn't found or isn't active."""
     if hsm is None or hsm.activation_status != "Active":
         if hsm is None:
             state = "was not found; Azure lists only the HSMs that you can read"

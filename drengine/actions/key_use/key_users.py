@@ -13,9 +13,9 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import as_instance, is_among, read_keys_if_exists
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError
+from drengine.errors import AzureError, NoResponse
 from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import Consumer, Instance, RoleAssignment, find_named
+from drengine.model.cloud import Consumer, Instance, RoleAssignment
 from drengine.model.consumers import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consumer
 from drengine.model.gather import each, gather, read_subscriptions
 from drengine.model.hsm_roles import BUILT_IN, allows_key_use
@@ -212,6 +212,8 @@ def raise_if_transient(users: KeyUsers) -> None:
 
 def affects_everything(error: AzureError) -> bool:
     """Whether the network or throttling is the cause, and not the one resource that was asked."""
+    if isinstance(error, NoResponse):
+        return False
     return error.transient and error.status in (0, _THROTTLED)
 
 
@@ -300,7 +302,7 @@ class _ConsumerSearch:
         if len(instances) <= MANY_INSTANCES:
             return instances
         try:
-            if find_named(await self._cloud.hsms.all(), self._hsm.name) is not None:
+            if await self._cloud.hsms.find(self._hsm.name) is not None:
                 return instances
         except AzureError:
             return instances

@@ -270,7 +270,10 @@ async def _find_standbys(
         await ctx.cloud.hsms.locate(sorted(names), standbys_of=retiring.hsm.name)
     except AzureError as error:  # this must not keep a compromised key enabled
         unreadable["an HSM in another subscription"] = gap_text(error)
-    hsms = list(await ctx.cloud.hsms.all())
+    listing = await ctx.cloud.hsms.listing()
+    for gap in listing.gaps.values():
+        unreadable["an HSM that only a list would show"] = gap_text(gap)
+    hsms = listing.entries
     for name in sorted(names):
         if find_named(hsms, name) is not None:
             continue

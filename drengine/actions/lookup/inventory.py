@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 from drengine.actions.action import Objects, StepContext
 from drengine.errors import InputError, InputFileError
 from drengine.model.canonical import JsonObject, decode, encode, sha256_hex
-from drengine.model.cloud import KeyVersion, find_named
+from drengine.model.cloud import KeyVersion
 from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
 from drengine.model.times import instant_ms, typed_ms, utc_text
@@ -81,7 +81,7 @@ async def source_region(ctx: StepContext) -> str:
     """Return the lost HSM's region from the inventory, or else from Azure; empty if unknown."""
     if inventory := inventory_if_any(ctx):
         return region_key(str(inventory["hsm"].get("location") or ""))
-    listed = find_named(await ctx.cloud.hsms.all(), str(ctx.inputs.get("source_hsm") or ""))
+    listed = await ctx.cloud.hsms.find(str(ctx.inputs.get("source_hsm") or ""))
     return region_key(listed.location) if listed else ""
 
 

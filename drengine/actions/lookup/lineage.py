@@ -19,7 +19,7 @@ from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, InputFileError, JournalDamaged
 from drengine.model.addresses import NamedHsm
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
-from drengine.model.cloud import Consumer, InstanceKey, StorageTarget, find_named
+from drengine.model.cloud import Consumer, InstanceKey, StorageTarget
 from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.model.gather import each, gather
 from drengine.model.inventory import Inventory
@@ -81,10 +81,10 @@ def lineage_of_run(
 async def tagged_lineage(cloud: Cloud, hsm: str) -> Lineage:
     """Return the predecessor that an HSM's tags record; empty if it isn't listed or that fails.
 
-    An HSM is still listed after the loss of its region.
+    After the loss of its region, the tags are those of its inventory.
     """
     with suppress(AzureError):
-        if listed := find_named(await cloud.hsms.all(), hsm):
+        if listed := await cloud.hsms.find(hsm):
             return lineage_of_tags(hsm, listed.tags)
     return Lineage()
 

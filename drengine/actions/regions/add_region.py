@@ -64,7 +64,7 @@ async def observe_extension(ctx: StepContext) -> dict[str, Any]:
     If the HSM isn't found, the result only says whether it is soft-deleted. `offered` is also True
     if the regions that offer Managed HSM can't be read.
     """
-    hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+    hsm = await ctx.cloud.hsms.find(ctx.target.name)
     region = region_key(str(ctx.inputs["second_region"]))
     facts: dict[str, Any] = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
     if hsm is None:
@@ -108,7 +108,7 @@ class AddRegion(UpdateHsm):
         region has failed. It is also `Absent` if the HSM isn't found, or the region is its primary
         one.
         """
-        hsm = find_named(await ctx.cloud.hsms.all(), ctx.target.name)
+        hsm = await ctx.cloud.hsms.find(ctx.target.name)
         region = _second_region(ctx)
         if hsm is None:
             return Absent(f"{ctx.target.name} is in no subscription that you can read")

@@ -16,7 +16,6 @@ from drengine.actions.lookup.inventory import read_inventory
 from drengine.errors import AzureError
 from drengine.model.addresses import hsm_name
 from drengine.model.catalogue import Parameter
-from drengine.model.cloud import find_named
 from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
 from drengine.model.known_inputs import as_names
@@ -67,7 +66,7 @@ async def _find_region(ctx: StepContext, name: str, inventory: Inventory) -> str
     if location := (inventory.get("hsm") or {}).get("location"):
         return region_key(location)
     with suppress(AzureError):
-        if hsm := find_named(await ctx.cloud.hsms.all(), name):
+        if hsm := await ctx.cloud.hsms.find(name):
             return region_key(hsm.location)
     return ""
 

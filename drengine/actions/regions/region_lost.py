@@ -13,7 +13,7 @@ from drengine.actions.sql.fail_over import is_in_sync, is_primary, read_group_in
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import FailoverGroup, find_named
+from drengine.model.cloud import FailoverGroup
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.shapes.groups import GroupMember, PlannedGroup, RegionFailover, StoppedInstance
@@ -83,8 +83,8 @@ def _plan_failover(
 
 
 async def _read_hsm_regions(ctx: StepContext, name: str) -> list[str]:
-    """Return all regions of an HSM, including its primary one; empty if it isn't listed."""
-    hsm = find_named(await ctx.cloud.hsms.all(), name)
+    """Return all regions of an HSM, including its primary one; empty if it can't be found."""
+    hsm = await ctx.cloud.hsms.find(name)
     return sorted({region_key(hsm.location), *hsm.regions}) if hsm else []
 
 

@@ -49,7 +49,6 @@ from drengine.model.cloud import (
     OperationState,
     OperationStatus,
     Protector,
-    find_named,
 )
 from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.times import MINUTE_MS
@@ -178,8 +177,7 @@ class Validate(Action):
         status = await ctx.cloud.operations.poll(operation)
         if status.error_code not in _KEY_STATE_CODES:
             return status
-        hsms, _ = await try_read(ctx.cloud.hsms.all())
-        hsm = find_named(hsms or (), ctx.target.name)
+        hsm, _ = await try_read(ctx.cloud.hsms.find(ctx.target.name))
         if hsm is None or len(hsm.all_regions) == 1:
             return status
         detail = f"{status.detail} A change of a key takes up to 6 minutes to reach both regions."

@@ -16,7 +16,7 @@ from drengine.actions.lookup.target import host_of
 from drengine.actions.sql.group_history import LOG_KEPT_MS
 from drengine.actions.sql.lost_copies import Pair, link_command
 from drengine.errors import AzureError
-from drengine.model.cloud import Database, KeyLoss, find_named
+from drengine.model.cloud import Database, KeyLoss
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of
 from drengine.model.stopped import is_stopped, start_command
@@ -182,7 +182,7 @@ async def missing_endpoints(ctx: StepContext, pair: Pair) -> list[str]:
     """
     if not pair.endpoints:
         return []
-    hsm = find_named(await ctx.cloud.hsms.all(), pair.hsm)
+    hsm = await ctx.cloud.hsms.find(pair.hsm)
     approved = {endpoint.lower() for endpoint in hsm.private_endpoints} if hsm else set()
     if len(approved) >= pair.endpoint_count:
         return []  # people may have given a replacement another name

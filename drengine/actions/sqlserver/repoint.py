@@ -16,7 +16,6 @@ from drengine.errors import AzureError, Waiting
 from drengine.installation import template_folder
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
-from drengine.model.cloud import find_named
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command
@@ -137,7 +136,7 @@ async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
     """
     planned = ctx.plan["sqlservers"]
     instances = [*planned["first"], *planned["then"]]
-    hsm = find_named(await ctx.cloud.hsms.all(), ctx.source.name)
+    hsm = await ctx.cloud.hsms.find(ctx.source.name)
     facts: dict[str, Any] = {
         "hsm": ctx.source.name,
         "activation": hsm.activation_status if hsm else "",

@@ -80,13 +80,14 @@ async def _list_hsms(ctx: StepContext) -> Sequence[HsmResource]:
     """List the HSMs, including the subscriptions that hold nothing but a standby.
 
     A session lists only the subscriptions that it was told about. So each comparison locates the
-    standbys itself: a plan must see the same ones as the end of its run.
+    standbys itself: a plan must see the same ones as the end of its run. Those that the inventory
+    or Resource Graph knows are read by their ids, so a failed list hides none of them.
     """
     recorded_ids = [str(standby.get("id") or "") for standby in _inventory_standbys(ctx).values()]
     for name in sorted({hsm.name.lower() for hsm in (*lost_hsms(ctx), ctx.target)}):
         with suppress(AzureError):  # during an outage, a standby is reported as unreadable
             await ctx.cloud.hsms.locate((), recorded_ids, standbys_of=name)
-    return await ctx.cloud.hsms.all()
+    return (await ctx.cloud.hsms.listing()).entries
 
 
 def _predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> set[str]:

@@ -52,8 +52,8 @@ async def discover_standby(ctx: StepContext) -> PlannedStandby:
         InputError: the HSM can't be found, or it is not the standby of the source.
     """
     name, source = str(ctx.values["hsm"]), str(ctx.values["source_hsm"])
-    hsms = await ctx.cloud.hsms.all()
-    hsm = find_named(hsms, name)
+    hsm = await ctx.cloud.hsms.find(name)
+    hsms = (await ctx.cloud.hsms.listing()).entries
     if hsm is None and not standbys_for(source, hsms):
         await _refuse_if_it_may_exist(ctx, name)
     standby = standby_of(hsm) if hsm else None

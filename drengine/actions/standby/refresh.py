@@ -50,7 +50,7 @@ from drengine.errors import AzureError, GuardError
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.canonical import JsonObject, digest
 from drengine.model.catalogue import Irreversible, Needs, Parameter
-from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationStatus, find_named
+from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationStatus
 from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.findings import block, format_count, format_names, ok
 from drengine.model.gather import each, gather
@@ -88,18 +88,16 @@ async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
     """Read the reasons not to refresh: the standby is in use, or the production HSM has an outage.
 
     `answers` and `why` say whether the production HSM responds, and `outages` are those in about
-    the last hour. If either HSM isn't found, `answers` is false and nothing more is read. The
-    standby is read by itself, because the list of all HSMs may show outdated tags.
+    the last hour. If either HSM isn't found, `answers` is false and nothing more is read.
     """
-    hsms, hsm = await gather(ctx.cloud.hsms.all(), target_hsm(ctx))
-    listed = find_named(hsms, ctx.target.name)
-    source = find_named(hsms, ctx.source.name)
+    source, hsm = await gather(ctx.cloud.hsms.find(ctx.source.name), target_hsm(ctx))
+    elsewhere = None if hsm else await ctx.cloud.hsms.find(ctx.target.name)
     standby = (standby_of(hsm) if hsm else None) or Standby("", "", "")
     facts = {
         "standby": ctx.target.name,
         "source": ctx.source.name,
         "exists": hsm is not None,
-        "other_group": listed.resource_group if listed and hsm is None else "",
+        "other_group": elsewhere.resource_group if elsewhere else "",
         "standby_of": standby.source,
         "state": standby.state,
     }

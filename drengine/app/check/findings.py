@@ -37,7 +37,6 @@ from drengine.kit.config import names_secret
 from drengine.kit.succession import ProductionHsm
 from drengine.model.addresses import is_loopback
 from drengine.model.catalogue import COMMANDS
-from drengine.model.cloud import find_named
 from drengine.model.consumers import POSTGRES_SERVER
 from drengine.model.earlier_releases.tasks import is_about_missing_key
 from drengine.model.findings import Finding, format_count, format_names, warn
@@ -280,7 +279,7 @@ async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn
     container = production.storage.get("container_url", kit.config.container_url)
     try:
         async with signed_in(kit.home, sign_in, only_reads=True, hsms=[production.hsm]) as session:
-            hsm = find_named(await session.cloud.hsms.all(), production.hsm)
+            hsm = await session.cloud.hsms.find(production.hsm)
             if not hsm:
                 return []
             return await why_lost_with_hsm(session.cloud, kit.address, hsm, container)
@@ -429,7 +428,7 @@ async def _region_advice(job: CheckJob, server: str, hsm_name: str) -> list[str]
     try:
         async with signed_in(job.home, job.sign_in, only_reads=True, hsms=[hsm_name]) as session:
             region = await session.cloud.subscription.region_of(POSTGRES_SERVER, server)
-            hsm = find_named(await session.cloud.hsms.all(), hsm_name)
+            hsm = await session.cloud.hsms.find(hsm_name)
     except DrError as error:
         return [f"the region of {subject} wasn't checked: {error.message}"]
     if not region:

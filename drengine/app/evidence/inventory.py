@@ -186,7 +186,9 @@ async def _read_from_azure(
     """
     read_problems: Notes = {}
     async with (
-        signed_in(home, sign_in, reporter, hsms=[hsm], outage_seconds=120) as session,
+        signed_in(
+            home, sign_in, reporter, inventory=previous, hsms=[hsm], outage_seconds=120
+        ) as session,
         reporter.reading(f"reading {hsm} and its databases"),
         _cancel_other_tasks_on_error(),
     ):

@@ -18,7 +18,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, DrError, InputError
 from drengine.model.addresses import NamedHsm, hsm_name
-from drengine.model.cloud import HsmResource, find_named, key_entry
+from drengine.model.cloud import HsmResource, key_entry
 from drengine.model.gather import each
 from drengine.model.plan import CloudIdentity
 from drengine.model.standby import StandbyState, standby_of, standbys_for
@@ -84,13 +84,14 @@ async def read_standby(
         AzureError: the standby's keys can't be read, and its tag shows no need for a refresh.
     """
     source = NamedHsm(source_name, where.hsm_suffix)
-    hsms = await cloud.hsms.all()
-    standbys = standbys_for(source.name, hsms)
+    listing = await cloud.hsms.listing()
+    standbys = standbys_for(source.name, listing.entries)
     ready = list(_ready_standbys(standbys))
     if not ready:
+        listing.require_all()  # a list that failed may have one
         raise _no_standby_error(source.name, standbys, successor)
     standby, refreshed_at, refreshed_ms = ready[0]
-    if find_named(hsms, source.name) is None:
+    if await cloud.hsms.find(source.name) is None:
         why = "it is in no subscription that you can read"
         raise _not_production_error(source.name, why, standby.name, successor)
 

@@ -444,7 +444,7 @@ def _read_loss(
             lineage=lineage,
         )
 
-    azure = reader.read(name, read)
+    azure = reader.read(name, read, inventory, resource_id)
     return replace(azure, users=azure.users.with_named(kit.config.consumers)) if kit else azure
 
 

@@ -18,6 +18,7 @@ from drengine.model.findings import format_count, format_names
 from drengine.model.ids import region_key
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import KeyUsers
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.lineage import Relative
 from drengine.model.outage import InaccessibleDatabase, Outage
 from drengine.model.plan import CloudIdentity
@@ -169,6 +170,7 @@ class LostHsm:
 
     Attributes:
         listed: the HSM as Azure lists it, whether or not it responds; None if it isn't listed.
+            If its region doesn't respond, it is the `RecordedHsm` of its inventory.
         deleted: the soft-deleted HSM, if there is one.
         deletion: its newest deletion in the activity log, if any.
         key_lost: when its databases lost their key, as UTC text; empty if unknown.
@@ -284,6 +286,8 @@ class LostHsm:
         if self.listed is None:
             return "is neither listed nor soft-deleted: it was purged, or the name is wrong"
         state = f"is listed as {self.listed.provisioning_state}, {self.listed.activation_status}"
+        if isinstance(self.listed, RecordedHsm):
+            state = f"can't be read from Resource Manager in {self.listed.location}"
         if self.is_unresponsive and self.lost_region:
             return f"{state}, and does not answer this machine; {self.lost_region} is lost"
         if self.is_unresponsive:

@@ -34,11 +34,12 @@ from drengine.model.cloud import (
 )
 from drengine.model.consumers import SWITCHED, as_consumer
 from drengine.model.gather import Listing, each, gather
-from drengine.model.ids import group_of, region_key
+from drengine.model.ids import group_of, is_same_id, region_key
 from drengine.model.inventory import Inventory
 from drengine.model.key_state import HsmRoster, KeyState, apply_validation
 from drengine.model.key_users import InstanceWithKeys, gap_text
 from drengine.model.key_validation import KeyValidation, describe_untested
+from drengine.model.known_estate import recorded_hsm
 from drengine.model.lineage import Lineage, lineage_of, lineage_of_tags
 from drengine.model.outage import (
     InaccessibleDatabase,
@@ -111,14 +112,19 @@ async def read_loss(
         lineage: what inventories and journals say of the HSM's predecessors.
 
     Raises:
-        AzureError: the HSMs cannot be listed.
+        AzureError: the HSM can't be read by its id, and the HSMs can't be listed.
     """
     unread: list[str] = []
     recorded_inventory = inventory or {}
-    region = str((recorded_inventory.get("hsm") or {}).get("location") or "")
     azure, users, regions = await gather(
         _locate_hsm(
-            cloud, AzureState(where, unread=unread), name, resource_id, region, now_ms, unread
+            cloud,
+            AzureState(where, unread=unread),
+            name,
+            resource_id,
+            recorded_inventory,
+            now_ms,
+            unread,
         ),
         find_users(cloud, where, name, inventory=inventory, quick=True, skipped=written_off),
         _read_regions(cloud),
@@ -192,24 +198,27 @@ async def _locate_hsm(
     azure: AzureState,
     name: str,
     resource_id: str,
-    region: str,
+    inventory: Inventory,
     now_ms: int,
     unread: list[str],
 ) -> AzureState:
     """Return the state with the HSMs and deletions in the subscription of the named HSM.
 
     If that HSM is neither listed nor soft-deleted, the state also says whether its name is
-    available and, in `why_unknown`, why it may still exist.
+    available and, in `why_unknown`, why it may still exist. If its region doesn't respond, it is
+    in `live` as the inventory has it. Whether it is lost is then for a person to say.
 
     Parameters:
-        resource_id, region: those of the named HSM; each is empty if unknown.
+        resource_id: that of the named HSM; empty if unknown.
         unread: receives the reason of each optional read that fails.
 
     Raises:
-        AzureError: the HSMs cannot be listed.
+        AzureError: the HSM can't be read by its id, and the HSMs can't be listed.
     """
     unreadable_subscriptions = await cloud.hsms.locate([name], [resource_id] if resource_id else [])
-    azure = await _list_hsms(cloud, azure, now_ms, unread)
+    listing = await cloud.hsms.listing()
+    unread += map(gap_text, listing.gaps.values())
+    azure = await _with_deletions(cloud, replace(azure, live=listing.entries), now_ms, unread)
     if find_named(azure.live, name) or find_named(azure.deleted, name):
         return azure
     azure = await _with_old_deletions(cloud, azure, [name], now_ms, unread)
@@ -217,7 +226,14 @@ async def _locate_hsm(
         azure = await _with_old_deletions(cloud, azure, [name], now_ms, unread, everywhere=True)
         deletion = find_named(azure.deletions, name)
         resource_id = deletion.hsm_id if deletion else ""
+    region = str((inventory.get("hsm") or {}).get("location") or "")
     trace = await cloud.hsms.trace(name, resource_id, region)
+    recorded = recorded_hsm(inventory)
+    if trace.is_silent and recorded and is_same_id(recorded.id, resource_id):
+        unread.append(f"{name} is shown as its inventory has it, because {trace.why_unknown}")
+        return replace(azure, live=[*azure.live, recorded])
+    if trace.why_unknown and not trace.is_silent:
+        listing.require_all()
     if unreadable_subscriptions and trace.is_gone:
         # Only the name check says so. That isn't enough to rule out the much faster undelete.
         subscription, why = next(iter(unreadable_subscriptions.items()))
@@ -236,15 +252,15 @@ async def _locate_hsm(
     )
 
 
-async def _list_hsms(cloud: Cloud, azure: AzureState, now_ms: int, unread: list[str]) -> AzureState:
-    """Add the existing HSMs, the soft-deleted HSMs and the recent deletions."""
+async def _with_deletions(
+    cloud: Cloud, azure: AzureState, now_ms: int, unread: list[str]
+) -> AzureState:
+    """Add the soft-deleted HSMs and the recent deletions, in the subscriptions located so far."""
     since = utc_text(now_ms - _LOG_DAYS * DAY_MS)
-    # The activity log is read last: the first list decides which subscriptions are covered.
-    live = await cloud.hsms.all()
     deleted, deletions = await gather(
         try_read(cloud.hsms.deleted(), (), unread), _read_deletions(cloud, since, unread)
     )
-    return replace(azure, live=live, deleted=deleted, deletions=deletions)
+    return replace(azure, deleted=deleted, deletions=deletions)
 
 
 async def _read_deletions(

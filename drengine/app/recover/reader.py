@@ -16,6 +16,7 @@ from drengine.app.recover.restore_options import RestoreOptions, read_restore_op
 from drengine.app.reporter import Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
+from drengine.model.inventory import Inventory
 
 T = TypeVar("T")
 
@@ -28,13 +29,30 @@ class AzureReader:
     sign_in: SignIn
     reporter: Reporter
 
-    def read(self, hsm: str, read: Callable[[SignedIn], Awaitable[T]]) -> T:
-        """Sign in, and return the result of `read`. `hsm` is empty until the lost HSM is known."""
+    def read(
+        self,
+        hsm: str,
+        read: Callable[[SignedIn], Awaitable[T]],
+        inventory: Inventory | None = None,
+        signed_id: str = "",
+    ) -> T:
+        """Sign in, and return the result of `read`. `hsm` is empty until the lost HSM is known.
+
+        The HSM with `signed_id`, and those in the `inventory`, are read by their ids.
+        """
 
         async def reading() -> T:
             async with (
                 signed_in(
-                    self.home, self.sign_in, self.reporter, only_reads=True, standbys_of=hsm
+                    self.home,
+                    self.sign_in,
+                    self.reporter,
+                    only_reads=True,
+                    inventory=inventory,
+                    signed_ids=[signed_id],
+                    silence=self.sign_in.silence,
+                    is_urgent=True,
+                    standbys_of=hsm,
                 ) as session,
                 self.reporter.reading(f"looking for {hsm or 'the lost HSM'}"),
             ):

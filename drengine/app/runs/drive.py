@@ -21,6 +21,7 @@ from drengine.app.connect import (
     check_identity,
     check_lab,
     check_secrets,
+    inventory_in,
     make_environment,
     signed_in,
 )
@@ -52,10 +53,12 @@ from drengine.errors import GuardError, InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
 from drengine.model.known import SignedEstate
+from drengine.model.known_inputs import given_object
 from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.records import Record
 from drengine.model.run import TO_KIT, RunState, RunStatus
 from drengine.model.runbook import RunClass
+from drengine.model.silence import Silence
 from drengine.shell import command
 
 if TYPE_CHECKING:
@@ -225,7 +228,10 @@ def drive(
                     reporter,
                     only_reads=plan.run_class is RunClass.TABLETOP,
                     inputs=plan.root.inputs,
-                    objects=store,
+                    inventory=inventory_in(plan.root.inputs, store),
+                    signed_ids=SignedEstate.of_plan(plan.summary).known,
+                    lost_region=str(given_object(plan.root.discovery, "lost").get("region") or ""),
+                    silence=Silence(is_running=True),
                     loads=_PRELOAD,
                 ) as session:
                     acts_as = _check_session(

@@ -16,7 +16,7 @@ from drengine.app.plans.from_kit import config_for
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.errors import InputError
-from drengine.model.cloud import HsmResource, StorageAccount, find_named
+from drengine.model.cloud import HsmResource, StorageAccount
 from drengine.model.endpoints import GONE, Endpoint
 from drengine.model.ids import part_of_id
 from drengine.model.key_users import KeyUsers
@@ -80,8 +80,7 @@ def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> JobEstate:
         ):
             cloud = session.cloud
             accounts = {}
-            all_hsms = await cloud.hsms.all()
-            hsms = [find_named(all_hsms, name) or _raise_not_found(name) for name in names]
+            hsms = [await cloud.hsms.find(name) or _raise_not_found(name) for name in names]
             for url in filter(is_container, (config_for(kit, names[0]).container_url, kit.address)):
                 name = url.split("/")[2].partition(".")[0]
                 accounts[url] = await cloud.subscription.storage_account(name) or _raise_not_found(
@@ -101,7 +100,7 @@ def standby_group(kit: Kit, name: str, sign_in: SignIn) -> str:
 
     async def read() -> str:
         async with signed_in(kit.home, sign_in, only_reads=True, hsms=(name,)) as session:
-            hsm = find_named(await session.cloud.hsms.all(), name) or _raise_not_found(name)
+            hsm = await session.cloud.hsms.find(name) or _raise_not_found(name)
             return hsm.resource_group
 
     return run_in_loop(read())

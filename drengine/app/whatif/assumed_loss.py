@@ -27,7 +27,6 @@ from drengine.model.cloud import (
     NameCheck,
     Permission,
     StorageTarget,
-    find_named,
 )
 from drengine.model.forecast import DELETED, PURGED, REGION_LOST, Unread
 from drengine.model.gather import WITHOUT_RESOURCES, Listing
@@ -46,7 +45,10 @@ PORTS: Final = (
 """The members of a `Cloud`, besides the data planes of HSMs."""
 
 _NOT_SHARED: Final = frozenset(
-    {"locate", "all", "deleted", "hsm_deletions", "identities", "blob_addresses"}
+    {
+        *("locate", "all", "listing", "find", "trace", "deleted"),
+        *("hsm_deletions", "identities", "blob_addresses"),
+    }
 )
 """The results of these depend on the subscriptions that a session has located so far."""
 
@@ -128,6 +130,7 @@ class AssumedLoss:
         if self.loss != REGION_LOST:
             changes["hsms"] = {"all": self._list_hsms, "get": self._get_hsm}
             changes["hsms"] |= {"deleted": self._list_deleted, "check_name": self._check_name}
+            changes["hsms"] |= {"find": self._find_hsm, "listing": self._filter_listing}
             changes["hsms"]["trace"] = partial(self._trace, cloud)
             changes["subscription"]["locks"] = self._list_locks
             changes["subscription"]["who_deleted"] = self._who_deleted
@@ -154,6 +157,17 @@ class AssumedLoss:
     async def _list_hsms(self, read: Read) -> Sequence[HsmResource]:
         """Return the real list of HSMs without the one that is assumed to be deleted or purged."""
         return [hsm for hsm in await read() if not self._is_lost_hsm(hsm.name)]
+
+    async def _filter_listing(self, read: Read) -> Listing[HsmResource]:
+        listing = await read()
+        by_subscription = {
+            subscription: [hsm for hsm in hsms if not self._is_lost_hsm(hsm.name)]
+            for subscription, hsms in listing.by_subscription.items()
+        }
+        return Listing(by_subscription, listing.gaps)
+
+    async def _find_hsm(self, read: Read, name: str) -> Any:
+        return None if self._is_lost_hsm(name) else await read(name)
 
     async def _get_hsm(self, read: Read, group: str, name: str) -> Any:
         return None if self._is_lost_hsm(name) else await read(group, name)
@@ -233,7 +247,7 @@ class AssumedLoss:
         if self.loss == REGION_LOST and not is_lost:
             cache_key = f"HSM {name}"
             if cache_key not in self.results:
-                self.results[cache_key] = find_named(await cloud.hsms.all(), name)
+                self.results[cache_key] = await cloud.hsms.find(name)
             other = self.results[cache_key]
             if other:
                 is_lost = all(map(self._is_lost_region, (other.location, *other.regions)))

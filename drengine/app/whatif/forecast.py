@@ -39,7 +39,7 @@ from drengine.app.whatif.assumed_loss import AssumedLoss, FailedReads, LostError
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError, DrError, InputError
 from drengine.model.canonical import Json
-from drengine.model.cloud import Consumer, HsmResource, find_named
+from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import kind_of
 from drengine.model.findings import Finding, Refusal, format_count, format_names
 from drengine.model.forecast import (
@@ -121,9 +121,9 @@ def _find_hsm(reader: AzureReader, request: RecoverRequest) -> tuple[HsmResource
 
     async def read(session: SignedIn) -> tuple[HsmResource, str]:
         await session.cloud.hsms.locate([name], [resource_id] if resource_id else [])
-        if hsm := find_named(await session.cloud.hsms.all(), name):
-            return hsm, session.identity.principal
-        trace = await session.cloud.hsms.trace(name, resource_id)  # a list may be filtered
+        trace = await session.cloud.hsms.trace(name, resource_id)
+        if trace.failure is not None:
+            raise trace.failure
         if trace.live:
             return trace.live, session.identity.principal
         hint = "Check the name. If the HSM is really lost, run: drengine recover"

@@ -22,7 +22,7 @@ from drengine.cli.options import auth_option
 from drengine.engine.core.retry import poll_delay_ms, status_after_failed_poll
 from drengine.errors import AzureError, GuardError, QuorumError, StepFailed
 from drengine.model.addresses import hsm_name
-from drengine.model.cloud import HsmResource, OperationState, find_named
+from drengine.model.cloud import HsmResource, OperationState
 from drengine.model.times import utc_seconds
 from drengine.shell import command
 
@@ -182,7 +182,7 @@ async def _download_domain(
 
 async def _find_hsm(cloud: AzureCloud, name: str, *, active_too: bool) -> HsmResource:
     """Return the HSM; refuse one that is missing, or active without `active_too`."""
-    hsm = find_named(await cloud.hsms.all(), name)
+    hsm = await cloud.hsms.find(name)
     if hsm is None:
         raise GuardError(f"there is no HSM {name} in a readable subscription; nothing was sent")
     if hsm.activation_status == "Active" and not active_too:

@@ -47,6 +47,7 @@ from drengine.errors import GuardError, InputError
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import format_names
 from drengine.model.ids import RunId
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.plan import Plan
 from drengine.shell import command
 from drengine.text import one_line, strip_quotes
@@ -400,8 +401,9 @@ class TerminalQuestions:
 
         The result is False if no one can be asked.
         """
+        source = "The inventory has" if isinstance(hsm, RecordedHsm) else "Azure lists"
         return self.can_ask and click.confirm(
-            f"Azure lists {hsm.name} in {hsm.location}, and it does not answer. Is that region lost"
+            f"{source} {hsm.name} in {hsm.location}, and it does not answer. Is that region lost"
             " for longer than you can wait?",
             default=False,
             err=True,

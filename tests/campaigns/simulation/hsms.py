@@ -28,6 +28,7 @@ from drengine.model.cloud import (
     TransferKey,
     find_named,
 )
+from drengine.model.gather import Listing
 from drengine.model.hsm_roles import find_key_operations
 from drengine.model.standby import REFRESHED_TAG, STATE_TAG
 from drengine.model.times import utc_text
@@ -127,6 +128,12 @@ class SimArm:
     async def all(self) -> list[HsmResource]:
         await self._cloud.read("hsm.find")
         return [hsm for name in self._cloud.hsms_by_name if (hsm := self._resource(name))]
+
+    async def find(self, name: str) -> HsmResource | None:
+        return find_named(await self.all(), name)
+
+    async def listing(self) -> Listing[HsmResource]:
+        return Listing({"own": await self.all()})
 
     async def deleted(self) -> list[DeletedHsm]:
         await self._cloud.read("hsm.deleted")

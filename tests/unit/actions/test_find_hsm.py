@@ -11,19 +11,19 @@ import pytest
 from support.fake_reads import context, target
 
 from drengine.actions.action import Undecidable
-from drengine.actions.lookup.find_hsm import find_hsm, find_recorded_hsm
+from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.registry import REGISTRY
-from drengine.errors import InputError, NotAuthorized
+from drengine.errors import AzureError, InputError, NotAuthorized
 from drengine.model.cloud import (
     DeletedHsm,
     HsmTrace,
-    NameCheck,
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
 from drengine.model.findings import Severity
+from drengine.model.known_estate import recorded_hsm
 from drengine.model.run import Effect, StepState
 from drengine.rules.key_access import causes_of
 
@@ -54,30 +54,20 @@ def judge(name: str, ctx: Any) -> Any:
     )
 
 
-def test_a_listed_hsm_or_an_available_name_needs_no_further_request():
-    cloud = filtered()
-    cloud.hsms.all.return_value = [target()]
-    assert asyncio.run(find_hsm(context(cloud), "target")).live == target()
-    cloud.hsms.check_name.assert_not_awaited()
-    cloud.hsms.check_name = AsyncMock(return_value=NameCheck(available=True))
-    assert asyncio.run(find_hsm(context(cloud), "source")).is_gone
-    cloud.hsms.trace.assert_not_awaited()
-
-
-def test_a_refused_list_leads_to_a_direct_read_at_the_recorded_place():
-    cloud = filtered(HsmTrace(deleted=SOFT_DELETED))
-    cloud.hsms.deleted.side_effect = REFUSED
-    recorded = {"hsm": {"name": "source", "id": "/source", "location": "westeurope"}}
-    ctx = context(cloud, inventory=recorded)
-    assert asyncio.run(find_recorded_hsm(ctx, "source")).deleted == SOFT_DELETED
-    cloud.hsms.trace.assert_awaited_once_with("source", "/source", "westeurope")
-
-
-def test_a_failed_sign_in_is_not_taken_for_a_filtered_list():
-    cloud = filtered()
-    cloud.hsms.all.side_effect = NotAuthorized("not signed in")
-    with pytest.raises(NotAuthorized, match="not signed in"):
+def test_a_failure_that_may_pass_is_raised_so_that_the_engine_reads_again():
+    outage = AzureError("503", status=503, transient=True)
+    cloud = filtered(HsmTrace(why_unknown="503", is_silent=True, failure=outage))
+    with pytest.raises(AzureError, match="503"):
         asyncio.run(find_hsm(context(cloud), "source"))
+
+
+@pytest.mark.parametrize("rule", ["source-not-recoverable", "standby-needed"])
+def test_a_gate_shows_that_a_person_stated_the_loss_of_a_silent_region(rule):
+    recorded = recorded_hsm({"hsm": target(name="source", location="westeurope").to_json()})
+    cloud = filtered(HsmTrace(live=recorded, is_silent=True))
+    (finding,) = judge(rule, context(cloud, inputs={"written_off": "source"}))
+    assert finding.severity is Severity.WARN
+    assert "westeurope doesn't respond. A person has stated that it is lost" in finding.message
 
 
 def test_a_soft_deleted_hsm_that_no_list_shows_is_not_rebuilt():

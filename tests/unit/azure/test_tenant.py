@@ -6,6 +6,9 @@ from typing import Any
 
 import pytest
 
+from drengine.errors import AzureError, NotAuthorized
+from drengine.model.known_estate import RecordedHsm, know_estate
+
 HOST = "prod.managedhsm.azure.net"
 READER = {"value": [{"actions": ["*/read"], "notActions": []}]}
 SUBSCRIPTIONS = {"value": [{"subscriptionId": "hub"}, {"subscriptionId": "other"}]}
@@ -125,3 +128,111 @@ async def test_the_tenant_is_not_searched_for_an_hsm_that_is_proved_gone(azure, 
     respond(NO_CHECK)
     assert (await cloud.hsms.trace("prod", HSM_ID, "westeurope")).is_gone
     assert [request.target for request in azure.authorised() if "/other/" in request.target] == []
+
+
+LIVE = {"id": HSM_ID, "name": "prod", "location": "westeurope"}
+INVENTORY: Any = {"hsm": {**LIVE, "uri": f"https://{HOST}/", "purge_protection": True}}
+DOWN = refusal(503, "ServiceUnavailable")
+FAILING_LISTS = {
+    "/managedHSMs$": refusal(502, "ProviderError"),
+    "/deletedManagedHSMs$": refusal(502, "ProviderError"),
+}
+FREE = {"NameAvailability": {"nameAvailable": True}}
+lists_fail_or_omit = pytest.mark.parametrize("lists", [FAILING_LISTS, {}], ids=["fail", "omit"])
+
+
+def know(cloud: Any, signed_ids: tuple[str, ...] = (), **inputs: str) -> None:
+    inputs = {"source_hsm": "prod", **inputs}
+    cloud.know(know_estate(inputs, INVENTORY, subscription="hub", signed_ids=signed_ids))
+
+
+async def test_an_hsm_whose_id_is_known_is_read_with_one_request(azure, cloud, respond):
+    respond({"/managedHSMs/prod$": LIVE, **FAILING_LISTS})
+    know(cloud)
+    assert (await cloud.hsms.trace("prod")).live.id == HSM_ID
+    assert [request.target.partition("?")[0] for request in azure.authorised()] == [HSM_ID]
+
+
+async def test_a_listed_hsm_or_an_available_name_needs_no_search_of_the_tenant(
+    azure, cloud, respond
+):
+    respond({"/managedHSMs$": {"value": [LIVE]}, **FREE})
+    assert (await cloud.hsms.trace("prod")).live.id == HSM_ID
+    assert (await cloud.hsms.trace("new")).is_gone
+    assert [request.target for request in azure.authorised() if "/other/" in request.target] == []
+
+
+@pytest.mark.parametrize("error", [FORBIDDEN, refusal(502, "ProviderError")])
+async def test_a_soft_deleted_hsm_is_found_at_its_recorded_place_without_a_list(
+    cloud, respond, error
+):
+    respond({"/deletedManagedHSMs/prod": DELETED, "HSMs$": error})
+    know(cloud)
+    assert (await cloud.hsms.trace("prod")).deleted.hsm_id == HSM_ID
+
+
+async def test_a_failed_sign_in_is_not_taken_for_a_filtered_list(cloud, respond):
+    respond({"/managedHSMs$": refusal(401, "InvalidAuthenticationToken")})
+    with pytest.raises(NotAuthorized):
+        await cloud.hsms.trace("prod")
+
+
+async def test_a_failed_list_never_shows_that_an_hsm_is_absent(cloud, respond):
+    respond({**FAILING_LISTS, "NameAvailability": TAKEN})
+    trace = await cloud.hsms.trace("prod")
+    assert (trace.is_gone, trace.failure.status) == (False, 502)
+    with pytest.raises(AzureError, match="ProviderError"):
+        await cloud.hsms.find("prod")
+
+
+@lists_fail_or_omit
+async def test_a_silent_region_means_neither_that_an_hsm_is_lost_nor_that_its_name_is_free(
+    cloud, respond, lists
+):
+    respond({"/prod$": DOWN, **FREE, **lists})
+    know(cloud)
+    trace = await cloud.hsms.trace("prod")
+    assert (trace.is_silent, trace.live, trace.is_name_available) == (True, None, None)
+    assert not trace.is_gone
+    assert "written_off=prod" in trace.failure.hint
+    with pytest.raises(AzureError, match="503"):
+        await cloud.hsms.find("prod")
+
+
+@lists_fail_or_omit
+@pytest.mark.parametrize("stated", [{"written_off": "prod"}, {"lost_region": "West Europe"}])
+async def test_the_inventory_stands_in_once_a_person_has_stated_the_loss(
+    cloud, respond, lists, stated
+):
+    respond({"/prod$": DOWN, **lists})
+    know(cloud, **stated)
+    trace = await cloud.hsms.trace("prod")
+    assert isinstance(trace.live, RecordedHsm)
+    assert (trace.is_silent, trace.failure, trace.live.purge_protection) == (True, None, True)
+    assert await cloud.hsms.find("prod") == trace.live
+    assert (await cloud.hsms.listing()).entries == [trace.live]
+
+
+async def test_the_loss_of_another_region_lets_no_inventory_stand_in(cloud, respond):
+    respond({"/prod$": DOWN})
+    know(cloud, lost_region="northeurope")
+    assert (await cloud.hsms.trace("prod")).live is None
+
+
+async def test_azure_outranks_the_inventory_of_an_hsm_that_is_declared_lost(cloud, respond):
+    respond({"/deletedManagedHSMs/prod": DELETED})
+    know(cloud, written_off="prod")
+    assert (await cloud.hsms.trace("prod")).deleted.hsm_id == HSM_ID
+
+
+async def test_a_404_for_another_id_than_the_signed_one_proves_nothing(cloud, respond):
+    respond({"NameAvailability": TAKEN})
+    know(cloud, (HSM_ID.replace("/g/", "/signed/"),))
+    assert (await cloud.hsms.trace("prod")).why_unknown
+
+
+async def test_a_failed_list_is_a_gap_and_hides_no_known_hsm(cloud, respond):
+    respond({"/managedHSMs/prod$": LIVE, **FAILING_LISTS})
+    know(cloud)
+    listing = await cloud.hsms.listing()
+    assert ([hsm.id for hsm in listing.entries], len(listing.gaps)) == ([HSM_ID], 1)

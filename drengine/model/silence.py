@@ -1,0 +1,154 @@
+"""Decide how long a read may hang, and remember what doesn't respond. Pure.
+
+A lost region may leave its reads without any response. Waiting for each of them would take hours,
+so only the first ones wait: later reads of the same *place* fail at once. A place is one service
+in one region, or else a single resource, list or host. Silence never means that something is lost
+or absent; it only makes a read fail sooner.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from drengine.model.ids import region_key
+
+FIRST_SECONDS: Final = 14.0
+"""How long a read waits while nothing suggests that its place is down."""
+
+SHORT_SECONDS: Final = 5.0
+"""How long it waits if its region is declared lost, or if another read has already hung."""
+
+PLANNING_MEMORY_SECONDS: Final = 600.0
+RUNNING_MEMORY_SECONDS: Final = 60.0
+"""After this time, a silent place is tried again."""
+
+_SCOPE: Final = r"/subscriptions/[^/]+(?:/resourcegroups/[^/]+)?/providers/(?P<service>[^/]+)"
+_IN_REGION: Final = re.compile(_SCOPE + r"/locations/(?P<region>[^/]+)/.*")
+_RESOURCE_OR_LIST: Final = re.compile(_SCOPE + r"/[^/]+(?:/[^/]+)?")
+_GLOBAL_SERVICE: Final = re.compile(
+    r"/providers/microsoft\.(authorization|insights|policyinsights)/"
+)
+"""These services respond for a resource even while its region is down."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadTarget:
+    """What a read depends on.
+
+    Attributes:
+        resource: the resource id, the path of a list, or the host name, in lower case.
+        region: empty if it isn't known, or if the read needs several regions.
+        service: the resource provider; empty for a host.
+    """
+
+    resource: str
+    region: str = ""
+    service: str = ""
+
+
+@dataclass(slots=True)
+class Silence:
+    """What has responded and what has hung, over all sessions of one command.
+
+    All times are those of a monotonic clock, in seconds.
+
+    Attributes:
+        is_running: for a run. It waits as usual for hosts outside the lost region, because a new
+            HSM or endpoint may take a while to respond.
+        lost_region: the region that a person has declared lost; or empty.
+    """
+
+    is_running: bool = False
+    lost_region: str = ""
+    first_seconds: float = FIRST_SECONDS
+    short_seconds: float = SHORT_SECONDS
+    _regions: dict[str, str] = field(default_factory=dict)
+    _responsive: set[str] = field(default_factory=set)
+    _hung_at: dict[str, float] = field(default_factory=dict)
+    _silent_at: dict[str, float] = field(default_factory=dict)
+
+    def locate(self, regions: Mapping[str, str]) -> None:
+        """Remember the regions of resources, by lower-case resource id or host name."""
+        self._regions.update(regions)
+
+    def target_at_manager(self, path: str) -> ReadTarget | None:
+        """Return what a read from Resource Manager depends on; None if that is no region."""
+        path = path.lower()
+        if _GLOBAL_SERVICE.search(path):
+            return None
+        in_region = _IN_REGION.fullmatch(path)
+        if in_region is not None:
+            return ReadTarget(path, region_key(in_region["region"]), in_region["service"])
+        resource = _RESOURCE_OR_LIST.match(path)
+        if resource is None:
+            return None
+        return ReadTarget(resource[0], self._regions.get(resource[0], ""), resource["service"])
+
+    def target_at_host(self, host: str) -> ReadTarget | None:
+        """Return what a read from an HSM or a storage account depends on; None to wait as usual."""
+        region = self._regions.get(host, "")
+        if self.is_running and (not region or region != self.lost_region):
+            return None
+        return ReadTarget(host, region)
+
+    def seconds_for(self, target: ReadTarget, now: float) -> float | None:
+        """Return how long a read may wait: 0 if it must not be sent, None for the usual time."""
+        self._forget_old(now)
+        place = self._place_of(target)
+        if place in self._silent_at:
+            return 0.0
+        if place in self._responsive:
+            return None
+        if self._is_suspected(target) or place in self._hung_at:
+            return self.short_seconds
+        return self.first_seconds
+
+    def note_response(self, target: ReadTarget) -> None:
+        """Record that a resource has responded, and with it its service in its region."""
+        places = {target.resource, _regional_place(target)} - {""}
+        self._responsive |= places
+        for place in places:
+            self._hung_at.pop(place, None)
+            self._silent_at.pop(place, None)
+
+    def note_hang(self, target: ReadTarget, began: float, now: float) -> None:
+        """Record that a read got no response in its time.
+
+        One lost request proves little. So a place is silent only if a later read hangs too, or if
+        it was already suspected.
+        """
+        place = self._place_of(target)
+        has_hung_before = self._hung_at.setdefault(place, now) <= began
+        if has_hung_before or self._is_suspected(target):
+            self._silent_at[place] = now
+
+    def _place_of(self, target: ReadTarget) -> str:
+        """Return the service in the target's region, or else the resource itself.
+
+        A resource stands for itself if its region is unknown, or if its neighbors respond.
+        """
+        regional_place = _regional_place(target)
+        if regional_place and regional_place not in self._responsive:
+            return regional_place
+        return target.resource
+
+    def _is_suspected(self, target: ReadTarget) -> bool:
+        """Whether there is a reason to expect no response, and nothing suggests the opposite."""
+        if self._responsive & {target.resource, _regional_place(target)}:
+            return False
+        is_declared_lost = bool(target.region) and target.region == self.lost_region
+        return is_declared_lost or bool(self._silent_at)
+
+    def _forget_old(self, now: float) -> None:
+        memory = RUNNING_MEMORY_SECONDS if self.is_running else PLANNING_MEMORY_SECONDS
+        for times in (self._hung_at, self._silent_at):
+            for place in [place for place, at in times.items() if now - at > memory]:
+                del times[place]
+
+
+def _regional_place(target: ReadTarget) -> str:
+    """Return the name of the target's service in its region; empty if the region isn't known."""
+    return f"{target.service} in {target.region}" if target.region else ""
