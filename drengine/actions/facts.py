@@ -570,10 +570,8 @@ FACTS: Final = (
         observe_planned_groups,
         reads=("sqlmi.groups", "target_hsm", "written_off_instances"),
     ),
-    FactSpec("source-hsm", observe_source, needs=Needs(("source_hsm",)), reads=("inventory",)),
-    FactSpec(
-        "source-unknown", observe_source_unknown, needs=Needs(("source_hsm",)), reads=("inventory",)
-    ),
+    FactSpec("source-hsm", observe_source, needs=Needs(("source_hsm",))),
+    FactSpec("source-unknown", observe_source_unknown, needs=Needs(("source_hsm",))),
     FactSpec("source-regions", observe_source_regions, needs=Needs(("source_hsm",))),
     FactSpec("target-hsm", observe_target, needs=Needs(("target_hsm", "resource_group"))),
     FactSpec("target-name", observe_target_name, needs=Needs(("target_hsm",))),

@@ -46,6 +46,7 @@ from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory
 from drengine.model.known_estate import know_estate
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
+from drengine.model.runbook import Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.silence import Silence
 from drengine.shell import command
@@ -196,7 +197,6 @@ async def signed_in(
     inputs: Mapping[str, Json] | None = None,
     inventory: Inventory | None = None,
     signed_ids: Sequence[str] = (),
-    lost_region: str = "",
     silence: Silence | None = None,
     is_urgent: bool = False,
     hsms: Sequence[str] = (),
@@ -211,7 +211,6 @@ async def signed_in(
         loads: modules to import in the background during the first long operation.
         inputs: the runbook's inputs; their HSMs are searched in all readable subscriptions.
         inventory, signed_ids: the HSMs in them are read by their ids, without a search.
-        lost_region: the region that a person has named as lost, if any.
         silence: limits how long reads hang, if something is declared lost or `is_urgent` is set.
         hsms: names of further HSMs to find.
         standbys_of: the HSM whose standbys are found, too; an empty name means every HSM.
@@ -239,7 +238,6 @@ async def signed_in(
         inventory or {},
         subscription=session.subscription,
         signed_ids=signed_ids,
-        lost_region=lost_region,
     )
     if silence is not None and (is_urgent or estate.lost_hsm or estate.lost_region):
         silence.lost_region = estate.lost_region
@@ -294,6 +292,18 @@ def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:
         input_names.append("target_hsm")
     hsms = (inputs.get(name) for name in input_names)
     return [hsm for hsm in hsms if isinstance(hsm, str)]
+
+
+def with_stated_loss(runbook: Runbook, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the inputs with what a person states as lost by choosing this runbook.
+
+    A failover names a lost region. A takeover or a catch-up is only for a lost source HSM.
+    """
+    if any(discovery.source == "region.lost" for discovery in runbook.discovery):
+        return {**inputs, "lost_region": inputs.get("region")}
+    if any(step.gate and "standby-needed" in step.gate.rules for step in runbook.steps):
+        return {**inputs, "written_off": inputs.get("source_hsm")}
+    return inputs
 
 
 def inventory_in(inputs: Mapping[str, Json], store: JournalStore) -> Inventory:

@@ -38,6 +38,7 @@ from drengine.model.standby import OF_TAG
 T = TypeVar("T")
 
 API_VERSION: Final = "2026-05-15"
+_GROUP_API: Final = "2021-04-01"
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
 _TOO_MANY: Final = 429
@@ -250,7 +251,12 @@ class ArmHsms:
         except AzureError as error:
             if error.status == _NOT_FOUND and error.service_code == _NO_GROUP:
                 return False
-            raise
+            if not _is_silence(error):
+                raise
+            # The list needs the region of each HSM in the group. The group itself doesn't.
+            path = quote(group_id(self._subscription, resource_group))
+            what = f"reading the resource group {resource_group}"
+            return await self._documents.find(what, path, _GROUP_API, absent=_ABSENT) is not None
         return True
 
     async def deleted(self) -> Sequence[DeletedHsm]:
@@ -327,7 +333,7 @@ class ArmHsms:
             return HsmTrace(why_unknown=why, is_silent=True)
         error.hint = error.hint or (
             f"If the region of {name} is lost and you can't wait for it, state that: drengine"
-            f" recover asks you, and a rebuild or a takeover has the input written_off={name}"
+            f" recover asks you, and a rebuild has the input written_off={name}"
         )
         return HsmTrace(why_unknown=why, is_silent=True, failure=error)
 

@@ -69,7 +69,6 @@ def know_estate(
     *,
     subscription: str,
     signed_ids: Iterable[str] = (),
-    lost_region: str = "",
 ) -> KnownEstate:
     """Return what a run's inputs, its inventory and the kit say about where things are.
 
@@ -77,7 +76,6 @@ def know_estate(
         subscription: the session's, which has the input `resource_group` unless that is an id.
         signed_ids: resource ids that the kit's owners have signed. They take precedence over the
             inventory's: a 404 for another id than the signed one would prove nothing.
-        lost_region: the region that a failover names.
     """
     signed = [KnownHsm(signed_id) for signed_id in signed_ids if is_hsm_id(signed_id)]
     signed_id_of = {hsm.name.lower(): hsm.id for hsm in signed}
@@ -88,7 +86,7 @@ def know_estate(
     ]
     source = str(inputs.get("source_hsm") or "").lower()
     source_region = next((hsm.region for hsm in recorded if hsm.name.lower() == source), "")
-    lost_region = region_key(lost_region or str(inputs.get("lost_region") or ""))
+    lost_region = region_key(str(inputs.get("lost_region") or ""))
     is_lost = _is_source_declared_lost(inputs, source_region, lost_region)
     return KnownEstate(
         hsms=(*_list_planned_hsms(inputs, subscription), *recorded, *signed),

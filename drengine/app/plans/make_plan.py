@@ -16,7 +16,7 @@ from drengine.actions.hsm.create import retention_in
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.command_needs import command_findings
-from drengine.app.connect import inventory_in, signed_in, store_input_file
+from drengine.app.connect import inventory_in, signed_in, store_input_file, with_stated_loss
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, catalogue, find_document
 from drengine.app.plans.choose_inventory import with_previous_inventory
@@ -188,10 +188,9 @@ async def _discover_and_check(
             sign_in,
             reporter,
             only_reads=request.run_class is RunClass.TABLETOP,
-            inputs=request.inputs,
+            inputs=with_stated_loss(runbook, request.inputs),
             inventory=inventory_in(request.inputs, store),
             signed_ids=request.kit.signed.known if request.kit else (),
-            lost_region=_named_lost_region(runbook, request.inputs),
             silence=sign_in.silence,
             is_urgent=request.run_class is RunClass.INCIDENT,
             manager_outage_seconds=120,
@@ -259,12 +258,6 @@ async def _discover_and_check(
         plan = replace(plan, summary={**plan.summary, **outage})
     targets = reserved_targets(plan, library.from_part, REGISTRY.actions)
     return Planned(plan, runbook, _prepend_findings(findings, additions), begins_now, targets)
-
-
-def _named_lost_region(runbook: Runbook, inputs: JsonObject) -> str:
-    """Return the input `region` if the runbook is a failover from that region; otherwise empty."""
-    is_failover = any(discovery.source == "region.lost" for discovery in runbook.discovery)
-    return str(inputs.get("region") or "") if is_failover else ""
 
 
 def load_runbook(source: str | Document) -> tuple[Runbook, Library]:

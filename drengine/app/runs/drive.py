@@ -24,6 +24,7 @@ from drengine.app.connect import (
     inventory_in,
     make_environment,
     signed_in,
+    with_stated_loss,
 )
 from drengine.app.copy_folder import check_copy_folder, open_copy, previous_copy_folder
 from drengine.app.estate_tenant import follow_subscription
@@ -53,7 +54,6 @@ from drengine.errors import GuardError, InputError
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId, root_of
 from drengine.model.known import SignedEstate
-from drengine.model.known_inputs import given_object
 from drengine.model.plan import CloudIdentity, Plan
 from drengine.model.records import Record
 from drengine.model.run import TO_KIT, RunState, RunStatus
@@ -227,10 +227,9 @@ def drive(
                     sign_in,
                     reporter,
                     only_reads=plan.run_class is RunClass.TABLETOP,
-                    inputs=plan.root.inputs,
+                    inputs=with_stated_loss(library.from_part(plan.root), plan.root.inputs),
                     inventory=inventory_in(plan.root.inputs, store),
                     signed_ids=SignedEstate.of_plan(plan.summary).known,
-                    lost_region=str(given_object(plan.root.discovery, "lost").get("region") or ""),
                     silence=Silence(is_running=True),
                     loads=_PRELOAD,
                 ) as session:

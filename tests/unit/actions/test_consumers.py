@@ -190,7 +190,7 @@ def test_the_gate_names_who_uses_a_version_that_the_target_lacks():
     async def versions(key: str) -> list[KeyVersion]:
         return [KeyVersion(key, "1" * 32, KID, "RSA-HSM", (), enabled=True)]
 
-    hsms = SimpleNamespace(all=ctx.cloud.hsms.all)
+    hsms = ctx.cloud.hsms
     cloud = SimpleNamespace(hsms=hsms, hsm=lambda _: SimpleNamespace(versions=versions))
     ctx = replace(ctx, cloud=cloud)  # type: ignore[arg-type]
     facts = {"consumer-keys": asyncio.run(observe_consumer_keys(ctx))}

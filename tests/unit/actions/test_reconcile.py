@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from support.fake_consumers import FakeConsumers
+from support.fake_hsms import with_lookups
 from support.fake_reads import target
 
 from drengine.actions.action import (
@@ -228,7 +229,7 @@ def context(world: World, **more: Any) -> StepContext:
         root=RUN,
         step="step",
         run_class=RunClass.DRILL,
-        cloud=world.cloud(),
+        cloud=with_lookups(world.cloud()),
         where=WHERE,
         objects=SimpleNamespace(get_object=lambda _: json.dumps(INVENTORY).encode()),  # type: ignore[arg-type]
         secret=Secret,

@@ -39,7 +39,7 @@ def test_its_key_is_a_finding_and_its_region_is_advice(tmp_path, monkeypatch, ca
     url, configured, findings, advice = CASES[case]
     session = AsyncMock()
     session.cloud.subscription.region_of.side_effect = lambda _, name: REGIONS.get(name, "")
-    session.cloud.hsms.all.return_value = [SimpleNamespace(name="hsm", location="West Europe")]
+    session.cloud.hsms.find.return_value = SimpleNamespace(name="hsm", location="West Europe")
     monkeypatch.setattr(fleet_database, "signed_in", lambda *_, **__: nullcontext(session))
     users = frozenset(Resource(one.lower(), "resource") for one in (SERVER, DISKS))
     found = fleet_database.with_fleet_database(

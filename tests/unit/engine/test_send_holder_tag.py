@@ -47,8 +47,8 @@ class Arm:
         assert (group, name) == ("rg", "target")
         return self.found
 
-    async def all(self) -> list[HsmResource]:
-        return [self.found] if self.found else []
+    async def find(self, _name: str) -> HsmResource | None:
+        return self.found
 
     async def start_update(self, group: str, name: str, patch: dict[str, Any]) -> None:
         assert (group, name) == ("rg", "target")

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.fake_hsms import ListedHsms
 from support.fake_reads import context, target
 
 from drengine.actions.drills.standby_keys import standby_findings
@@ -74,7 +75,7 @@ def cloud(
         return refreshed if held is None else held
 
     return SimpleNamespace(
-        hsms=SimpleNamespace(all=hsms),
+        hsms=ListedHsms(SimpleNamespace(all=hsms)),
         sql=SimpleNamespace(instances=instances, protector=protector, keys=keys),
         consumers=SimpleNamespace(using=using, subscriptions=subscriptions),
         hsm=lambda uri: SimpleNamespace(versions=of_source if uri == SOURCE.uri else of_standby),

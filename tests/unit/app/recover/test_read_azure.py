@@ -156,7 +156,10 @@ class Tenant:
     async def none(self, *_):
         return []
 
-    all = hsm_offer = geographies = none
+    hsm_offer = geographies = none
+
+    async def listing(self):
+        return Listing()
 
     async def trace(self, *_):
         if self.deleted_in in self.readable:
