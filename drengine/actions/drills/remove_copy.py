@@ -254,7 +254,8 @@ async def _copy_to_purge(ctx: StepContext) -> DeletedHsm:
     trace = await _trace_copy(ctx)
     deleted = trace.deleted
     if deleted is None:
-        why = trace.why_unknown or "it is not there"
+        why = "an HSM of that name is alive" if trace.live else trace.why_unknown
+        why = why or "it is not there"
         raise GuardError(
             f"purging {ctx.target.name}: {why}; nothing was sent",
             hint=command("drengine resume {}   # reads it again", ctx.root),

@@ -527,6 +527,4 @@ CREATE = CreateHsm(
 
 ACTIONS: Final = (CREATE,)
 
-FACTS: Final = (
-    FactSpec("old-name", observe_old_name, needs=Needs(("target_hsm",)), reads=("inventory",)),
-)
+FACTS: Final = (FactSpec("old-name", observe_old_name, needs=Needs(("target_hsm",))),)
