@@ -221,6 +221,19 @@ class ProveDatabases(Action):
                 warn("databases", f"gone before the plan was made: {format_names(dropped_names)}"),
             )
 
+        # Test what the statuses don't show. Canary rows exist only in the lab, so only a drill reads
+        # them: an incident must end as it would in Azure.
+        validations: dict[str, KeyValidation] = {}
+        if sum(bool(row["problem"]) for row in rows) == len(dropped):
+            validations = await _validate_unproved_paths(ctx, running, rows_by_member)
+        cut_off = _report_failed_validations(ctx, validations)
+        if ctx.run_class is RunClass.DRILL and not cut_off:
+            await each(
+                lambda pair: self._check_canaries(ctx, *pair),
+                list(zip(running, rows_by_member, strict=True)),
+                at_once=_AT_ONCE,
+            )
+
         # Warn of everything that the proof doesn't cover.
         if rows:
             pairs = zip(running, rows_by_member, strict=True)
@@ -229,6 +242,7 @@ class ProveDatabases(Action):
             )
         notes += (
             *_warn_of_not_awaited(not_awaited),
+            *_report_untested(validations),
             *_warn_of_unplanned(ctx, inventory, planned),
             *_warn_of_written_off_partners(_all_groups(ctx)),
         )
@@ -252,10 +266,8 @@ class ProveDatabases(Action):
             findings = (_report_not_recovered(ctx, failed, total, len(lost_copies)), *notes)
             findings += _advise_if_started_again(ctx, failed)
             return Verified(findings, evidence=evidence, again_ms=30_000)
-        validations = await _validate_unproved_paths(ctx, running, rows_by_member)
-        if cut_off := _report_failed_validations(ctx, validations):
+        if cut_off:
             return Verified((*cut_off, *notes), evidence=evidence, again_ms=30_000)
-        notes += _report_untested(validations)
         if dropped and (watch_left_ms <= 0 or dropped == rows):
             # All other databases are proved and were watched, so there is nothing to wait for.
             evidence["dropped"] = [{"name": _full_name(row)} for row in dropped]
@@ -299,8 +311,7 @@ class ProveDatabases(Action):
     async def _read_databases(self, ctx: StepContext, member: _Member) -> list[dict[str, Any]]:
         """Return a row for each listed or expected database. `problem` is empty if it passes.
 
-        A database that the step doesn't wait for has the reason in `why`. Only a drill reads canary
-        rows, which exist only in the lab: an incident must end as it would in Azure.
+        A database that the step doesn't wait for has the reason in `why`.
         """
         protector, databases = await gather(
             ctx.cloud.sql.protector(member.id), ctx.cloud.sql.databases(member.id)
@@ -318,10 +329,8 @@ class ProveDatabases(Action):
                 row |= {"why": why, "problem": key_problem}
             elif not is_online(database.status):
                 row["problem"] = f"it is {database.status} {database.reason_code}".strip()
-            elif key_problem:
+            else:
                 row["problem"] = key_problem
-            elif ctx.run_class is RunClass.DRILL:
-                await self._check_canary(ctx, row, member)
             rows.append(row)
         listed = {database.name.lower() for database in databases}
         for unlisted in sorted(member.names.keys() - listed):
@@ -331,6 +340,14 @@ class ProveDatabases(Action):
             row["problem"] = "it is not listed"
             rows.append(row)
         return rows
+
+    async def _check_canaries(
+        self, ctx: StepContext, member: _Member, rows: Sequence[dict[str, Any]]
+    ) -> None:
+        """Check the canary of each of an instance's databases that has passed so far."""
+        for row in rows:
+            if is_online(row["status"]) and not row["problem"]:
+                await self._check_canary(ctx, row, member)
 
     async def _check_canary(self, ctx: StepContext, row: dict[str, Any], member: _Member) -> None:
         """Compare a database's canary, a known row, with the inventory, and update `row`.

@@ -92,6 +92,7 @@ def test_the_printed_roles_are_enough_and_fewer_lose_nothing_that_was_recorded(
                 assert [finding["rule"] for finding in job.check()["findings"]] == ["kit-lifecycle"]
             result = check_tomorrow(lab, job)
             assert (result["findings"], "an administrator" in str(result)) == ([], False)
+            assert "to the HSM was not tested, because this account lacks" in str(result)
         complete = read_inventory(estate)
         assert [len(endpoint["records"]) for endpoint in complete["endpoints"]] == [1, 0]
 
