@@ -15,6 +15,7 @@ from drengine.engine.context import (
 )
 from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
 from drengine.engine.environment import Environment
+from drengine.engine.principal_names import find_principal_names
 from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.model.canonical import digest
@@ -22,6 +23,7 @@ from drengine.model.findings import Finding, warn
 from drengine.model.records import RecordType, with_excerpts
 from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, GivenValue, RunState
 from drengine.model.runbook import Gate, RunClass
+from drengine.model.shapes.gate_context import NATIONAL_GRAPH_HOSTS
 from drengine.runbook.gate_context import gate_context
 from drengine.runbook.production import question_at
 from drengine.trust.approval import read_standing
@@ -75,12 +77,18 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
     hsms = {
         name: inputs.get(active_run.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")
     }
-    if context := gate_context(plan, "/".join(path), hsms, active_run.env.acts_as, gate.facts):
+    context = gate_context(plan, "/".join(path), hsms, active_run.env.acts_as, gate.facts)
+    if context:
         request["context"] = dict(context)
         if _may_rejection_end_run(state):
             request["context"]["reject_ends_run"] = True
     if asked_again:
         request.setdefault("context", {})["asked_again"] = asked_again
+    admins = [effect.get("admins") for effect in context.get("effects", ())]
+    if names := find_principal_names(active_run, [facts, request["findings"], admins]):
+        request.setdefault("context", {})["names"] = names
+    if plan.cloud.name in NATIONAL_GRAPH_HOSTS:
+        request.setdefault("context", {})["cloud"] = plan.cloud.name
     request["digest"] = digest(request)
     record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
 

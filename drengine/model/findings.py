@@ -104,6 +104,12 @@ The text is empty if another line of that screen, or a manual task, says the sam
 reports show the full warning.
 """
 
+ANNOUNCES: Final = "announces"
+"""The fact of a passed check that is true if it says what the run creates, so a gate shows it."""
+
+PRINCIPALS: Final = "principals"
+"""The fact with the object ids that a finding mentions, so that a gate can name them."""
+
 _MOST_NAMES: Final = 10
 
 

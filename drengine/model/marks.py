@@ -39,8 +39,6 @@ _SENTENCES: Final = {
     MarkKind.NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
     MarkKind.ROLES_NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
 }
-MARK_PREFIXES: Final = ("UNSIGNED ", _NEW_PREFIX, "NOT COMPARED")
-"""How the sentence of a mark starts."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, ok, warn
+from drengine.model.findings import ANNOUNCES, Finding, Findings, ok, warn
 from drengine.rules.contract import DOCS, RECOVERY, Rule, RuleContext, rule_of
 
 _LIKE_SOURCE: Final = "like-source"
@@ -82,12 +82,13 @@ def _creation_findings(planned: JsonObject, name: str, ctx: RuleContext) -> Iter
         days = ctx.inputs.get("soft_delete_days") or recorded
         text = f"{name} gets a soft-delete retention of {days} days"
         if days == recorded:
-            yield ok(_LIKE_SOURCE, f"{text}, like its source")
+            yield ok(_LIKE_SOURCE, f"{text}, like its source", **{ANNOUNCES: False})
         else:
             advice = "It can't be changed later, and Terraform replaces an HSM if it differs."
             yield warn(_LIKE_SOURCE, f"{text}, and its source had {recorded}", advice)
     for identity in planned.get("identities") or ():
-        yield ok(_LIKE_SOURCE, f"{name} gets its source's identity {identity}")
+        text = f"{name} gets its source's identity {identity}"
+        yield ok(_LIKE_SOURCE, text, **{ANNOUNCES: True})
     for omitted in planned.get("left_out") or ():
         text = f"{name} doesn't get its source's identity {omitted['id']}: {omitted['why']}"
         yield warn(_LIKE_SOURCE, text)
@@ -108,7 +109,7 @@ def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Findin
             yield warn(_LIKE_SOURCE, f"the run can't create {setting['title']}: {why}", advice)
         else:
             text = f"before the security domain is uploaded, {name} gets {setting['title']}"
-            yield ok(_LIKE_SOURCE, text)
+            yield ok(_LIKE_SOURCE, text, **{ANNOUNCES: True})
 
 
 def unsigned_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterator[Finding]:

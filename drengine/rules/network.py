@@ -8,7 +8,16 @@ from typing import Any, Final
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.endpoints import Endpoint
-from drengine.model.findings import BRIEF, Finding, Findings, Refusal, format_names, ok, warn
+from drengine.model.findings import (
+    ANNOUNCES,
+    BRIEF,
+    Finding,
+    Findings,
+    Refusal,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.rules.inventory import unsigned_warnings
 from drengine.rules.roles import restriction_text
@@ -41,7 +50,7 @@ def endpoints_prepared(facts: JsonObject, ctx: RuleContext) -> Findings:
     )
     if findings or facts["network-before"]["needs_endpoint"] is None:
         return findings
-    return (ok(_RULE, "no private endpoint is needed"),)
+    return (ok(_RULE, "no private endpoint is needed", **{ANNOUNCES: False}),)
 
 
 def _missing_endpoint_warnings(planned: JsonObject, ctx: RuleContext) -> Findings:
@@ -154,8 +163,8 @@ def _creation_finding(endpoint: JsonObject) -> Finding:
         advice = "A disconnected endpoint can't work again, even if its HSM is recovered."
         return warn(_RULE, f"the run creates {title}", advice)
     if endpoint["replaces"]:
-        return ok(_RULE, f"the run replaces the disconnected one with {title}")
-    return ok(_RULE, f"the run creates {title}")
+        return ok(_RULE, f"the run replaces the disconnected one with {title}", **{ANNOUNCES: True})
+    return ok(_RULE, f"the run creates {title}", **{ANNOUNCES: True})
 
 
 def _target_lock_warnings(planned: JsonObject) -> Iterator[Finding]:
@@ -205,7 +214,8 @@ def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Find
     if before["needs_endpoint"] is None:
         return ()  # there is no inventory, which the rule `compared` reports
     if not before["needs_endpoint"]:
-        return (ok(_RULE, "no private endpoint is needed before the firewall is as it was"),)
+        text = "no private endpoint is needed before the firewall is as it was"
+        return (ok(_RULE, text, **{ANNOUNCES: False}),)
     former_endpoints = f" ({', '.join(before['endpoints'])})" if before["endpoints"] else ""
     firewall_state = (
         "allows trusted services" if ctx.inputs.get("operator_addresses") else "stays open"

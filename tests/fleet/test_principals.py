@@ -11,7 +11,8 @@ from campaigns.fleet.estate import _plan
 from support.brokers import Redis
 from support.managed_identity import managed_identity
 
-from drengine.app.decisions.prose.wording import _describe_context
+from drengine.app.decisions.prose.context import describe_context
+from drengine.app.decisions.prose.principals import Principals
 from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import read_run
 from drengine.app.status.waits import approver_names
@@ -61,7 +62,7 @@ def test_workers_rebuild_an_hsm_that_another_principal_planned(fleet):
     first.end()
     context = read_run(store, run).requests[run, "declare"]["context"]
     assert (context["principal"], context["planned_as"]) == (workers, PLANNER)
-    assert workers in next(_describe_context(context))
+    assert workers in next(describe_context(context, Principals(context)))
 
     later, head = Cast.name("incident-commander", 1), store.head(run)
     fleet.env = {**person, "LOGNAME": later}

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 import click
 
 from drengine.app.connect import other_subscriptions
+from drengine.app.decisions.prose.context import describe_environment
 from drengine.app.decisions.prose.request import describe_finding, names_in
-from drengine.app.decisions.prose.wording import describe_environment
 from drengine.app.home import Home
 from drengine.app.library import find_document, shipped_runbook_names
 from drengine.app.plans.incident import parse_incident_time, rto_overrun_ms, with_utc_date

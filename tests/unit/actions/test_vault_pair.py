@@ -13,7 +13,8 @@ import pytest
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import REGISTRY
-from drengine.app.decisions.prose.wording import FACTS, describe
+from drengine.app.decisions.prose.describe import describe
+from drengine.app.decisions.prose.wording import FACTS
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.cloud import (
     Database,

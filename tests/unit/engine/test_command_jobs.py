@@ -18,7 +18,8 @@ from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.app.command_needs import CommandSecrets, command_findings
 from drengine.app.command_supervisor import MAX_OUTPUT, Masker
 from drengine.app.connect import check_secrets
-from drengine.app.decisions.prose.wording import CONTEXT, describe
+from drengine.app.decisions.prose.context import describe_context
+from drengine.app.decisions.prose.principals import Principals
 from drengine.app.library import Library
 from drengine.app.local_commands import LocalCommands
 from drengine.app.secrets import SecretResolver
@@ -243,7 +244,7 @@ def test_an_output_cannot_choose_the_secret_of_a_child():
 def test_the_approver_reads_the_environment():
     given = {"run": ["dns"], "environment": {"TOKEN": "${inputs.token}", "ZONE": "a b"}}
     effects = plan_of(text_of(given, {"id": "ask", "gate": {}})).summary[EFFECTS]["ask"]
-    assert describe("context", {"effects": effects}, CONTEXT) == [
+    assert [*describe_context({"effects": effects}, Principals({}))] == [
         "Runs: dns (environment: TOKEN=<secret from env:DNS_TOKEN>, ZONE='a b')"
     ]
 

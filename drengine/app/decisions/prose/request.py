@@ -7,20 +7,21 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.app.decisions.prose.wording import (
-    CONTEXT,
-    FACTS,
-    OTHER_WAY,
-    SAID_BY_FACT,
-    Wording,
-    describe,
+from drengine.app.decisions.prose.context import (
+    context_warnings,
+    describe_asking_again,
+    describe_context,
     describe_hsms,
-    first_rows,
-    in_full,
 )
+from drengine.app.decisions.prose.describe import as_list, describe, first_rows, list_undeclared
+from drengine.app.decisions.prose.phrases import bullets
+from drengine.app.decisions.prose.principals import Principals
+from drengine.app.decisions.prose.wording import FACTS
 from drengine.evidence.text import visible
-from drengine.model.marks import MARK_PREFIXES
+from drengine.model.earlier_releases.announcements import is_earlier_announcement
+from drengine.model.findings import ANNOUNCES, PRINCIPALS
 from drengine.model.run import SECOND_PERSON, UNVERIFIED, unverified_operator
+from drengine.model.shapes.gate_context import GateContext
 from drengine.shell import command
 from drengine.text import one_line
 from drengine.trust.approval import Asked
@@ -29,11 +30,6 @@ _MEMBERS: Final = frozenset(
     {"step", "ask", "facts", "findings", "context", "generation", "approvals", "roles"}
     | {"break_glass", SECOND_PERSON, UNVERIFIED}
 )
-_ANNOUNCING: Final = ("like-source", "endpoints")
-"""The rules whose passed checks say what the run creates or replaces."""
-_NO_NEWS: Final = re.compile(
-    r"^no private endpoint is needed|days, like its source$", re.IGNORECASE
-)
 _POLICY_PATH: Final = re.compile(r"/subscriptions/\S+/policyAssignments/", re.IGNORECASE)
 _COMMAND_OR_PATH: Final = re.compile(r"\b(az|drengine) | -|/")
 _NOT_FAILED: Final = ("ok", "info", "warn")
@@ -41,7 +37,11 @@ _NOT_FAILED: Final = ("ok", "info", "warn")
 
 @dataclass(frozen=True, slots=True)
 class Prose:
-    """A request in words. Each text is one line, without control characters or a leading symbol."""
+    """A request in words.
+
+    Each text is one line, without control characters or a leading symbol. Items of a nested list
+    are indented.
+    """
 
     lines: tuple[str, ...]
     warnings: tuple[str, ...]
@@ -55,21 +55,6 @@ class Prose:
         yield from (f"✗ {line}" for line in self.failed_checks)
 
 
-def _describe_asking_again(asked_again: Any) -> Iterator[str]:
-    """Yield why a gate asks again, and which of the steps behind it are done or have begun."""
-    yield f"This gate asks again: {asked_again['why'].removesuffix('.')}."
-    done, begun = asked_again["done"], asked_again["begun"]
-    if done:
-        yield f"Already done, and not repeated: {'; '.join(done)}."
-    if begun:
-        yield f"Begun, and not finished: {'; '.join(begun)}."
-    if done or begun:
-        yield "You approve the rest of the run. The state of Azure now includes these changes."
-
-
-_ASKED_AGAIN: Final = Wording(_describe_asking_again, "why done begun")
-
-
 def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     """Return a gate's request as sentences for an approver: facts, warnings and failed checks.
 
@@ -79,32 +64,29 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         shown: the whole request; empty if only the signed statement is at hand.
         asked: what the signature is bound to, which includes the facts.
     """
-    context = dict(shown.get("context", {}))
+    context: GateContext = shown.get("context", {})
+    findings = shown.get("findings", ())
+    principals = Principals(context)
+    names = names_in([context, asked.facts])
     lines = []
     if "asked_again" in context:
-        lines += describe("asked_again", context.pop("asked_again"), _ASKED_AGAIN)
-    findings = shown.get("findings", ())
-    # A sentence of the context is left out if one of the facts says the same in more detail.
-    context_sentences = [
-        sentence
-        for sentence in describe("context", context, CONTEXT)
-        if not asked.facts.get(SAID_BY_FACT.get(sentence, ""))
-    ]
-    names = names_in([context, asked.facts])
+        lines += describe_asking_again(context["asked_again"])
     lines += describe_hsms(context)
-    # Another recovery option that would be in time, and values that no owner has signed.
-    warnings = [line for line in context_sentences if line.startswith((OTHER_WAY, *MARK_PREFIXES))]
+    warnings = [*context_warnings(context)]
 
     known_facts = [name for name in FACTS if name in asked.facts]
     other_facts = sorted(set(asked.facts) - set(FACTS))
     for name in (*known_facts, *other_facts):
         excerpts: list[Any] = []
-        lines += describe(name, first_rows(asked.facts[name], excerpts), FACTS.get(name))
+        fact = first_rows(asked.facts[name], excerpts)
+        lines += describe(name, fact, FACTS.get(name), principals)
         warnings += [_describe_excerpt(name, excerpt, asked) for excerpt in excerpts]
-    lines += [sentence for sentence in context_sentences if sentence not in warnings]
-    # A member that this version doesn't know is shown as JSON, so that nothing is hidden.
+    stated_facts = [name for name, fact in asked.facts.items() if fact]
+    lines += describe_context(context, principals, stated_facts)
+    # What this version doesn't know is listed, so that nothing is hidden.
+    lines += list_undeclared("context", context, GateContext)
     for name in sorted(shown.keys() - _MEMBERS):
-        lines += in_full(name, shown[name])
+        lines += as_list(name, shown[name])
 
     lines += [
         describe_finding(finding, names) for finding in findings if _announces_change(finding)
@@ -121,14 +103,39 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         if finding["severity"] not in _NOT_FAILED
     ]
 
-    warned = {warning.strip() for warning in warnings}
-    lines = [line for line in lines if line not in warned]
+    lines += _name_principals_of(findings, principals)
+    lines += principals.describe_lookup()
+
+    # A gate's rule often repeats a sentence of its fact, and adds advice.
+    alerts = (*warnings, *failed)
+    lines = [line for line in lines if not _is_repeated(line, alerts)]
     (question,) = _as_printable_lines([str(shown.get("ask", ""))])
     return Prose(
         _as_printable_lines(lines),
         _as_printable_lines(dict.fromkeys(warnings)),
         _as_printable_lines(failed),
         question,
+    )
+
+
+def _name_principals_of(
+    findings: Iterable[Mapping[str, Any]], principals: Principals
+) -> Iterator[str]:
+    """Yield the known names of the principals that findings mention, and note the others."""
+    mentioned = (
+        principal
+        for finding in findings
+        for principal in finding.get("facts", {}).get(PRINCIPALS, ())
+    )
+    named = [principals.name(principal) for principal in dict.fromkeys(mentioned)]
+    yield from bullets("Principals in the warnings:", named)
+
+
+def _is_repeated(line: str, alerts: Iterable[str]) -> bool:
+    """Whether a warning or failed check consists of a line, or begins with it as a sentence."""
+    return any(
+        alert.strip() == line or (line.endswith(".") and alert.startswith(f"{line} "))
+        for alert in alerts
     )
 
 
@@ -143,9 +150,12 @@ def _describe_excerpt(name: str, excerpt: Mapping[str, Any], asked: Asked) -> st
 
 def _announces_change(finding: Mapping[str, Any]) -> bool:
     """Return whether a finding is a passed check that says what the run creates or replaces."""
-    if finding["severity"] != "ok" or finding["rule"] not in _ANNOUNCING:
+    if finding["severity"] != "ok":
         return False
-    return not _NO_NEWS.search(finding["message"])
+    marks = finding.get("facts", {})
+    if ANNOUNCES in marks:
+        return bool(marks[ANNOUNCES])
+    return is_earlier_announcement(finding["rule"], finding["message"])
 
 
 def _unverified_warnings(shown: Mapping[str, Any]) -> Iterator[str]:
@@ -193,4 +203,9 @@ def _strings_in(document: Any) -> Iterator[str]:
 
 
 def _as_printable_lines(texts: Iterable[str]) -> tuple[str, ...]:
-    return tuple(visible(one_line(text)) for text in texts)
+    """Make each text one printable line, and keep its indentation."""
+    return tuple(_indentation_of(text) + visible(one_line(text)) for text in texts)
+
+
+def _indentation_of(text: str) -> str:
+    return " " * (len(text) - len(text.lstrip(" ")))

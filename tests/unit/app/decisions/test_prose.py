@@ -128,14 +128,16 @@ def test_a_restore_names_each_principal_role_and_scope_or_says_that_they_are_unk
         {"principal": "mallory", "role": "custom", "scope": "/keys/tde"},
     ]
     assert observed(fact, roles).splitlines()[1:] == [
-        "  - Crypto User on /keys: p-1 (sqlmi-a)",
+        "  - Crypto User on /keys: p-1 (identity of sqlmi-a)",
         "  - Role custom on /keys/tde: mallory",
     ]
     assert "unknown" in observed(fact, None)
 
 
 def test_a_switch_names_the_identities_that_can_get_a_role():
-    assert observed("planned-grants", None).endswith("Encryption User on /keys: p-1 (sqlmi-a)")
+    assert observed("planned-grants", None).endswith(
+        "Encryption User on /keys: p-1 (identity of sqlmi-a)"
+    )
 
 
 def test_a_warning_is_a_sentence_but_names_and_commands_stay_as_they_are():
