@@ -46,6 +46,7 @@ class HsmState(TypedDict):
     id: NotRequired[str]
     uri: NotRequired[str]
     location: NotRequired[str]
+    provisioning: NotRequired[str]
     activation: NotRequired[str]
     purge_protection: NotRequired[bool]
     soft_delete_days: NotRequired[int]
@@ -59,12 +60,11 @@ class HsmState(TypedDict):
 class SourceHsm(HsmState):
     """`source-hsm`: the HSM whose keys are recovered or copied."""
 
-    provisioning: NotRequired[str]
     soft_deleted: SoftDeletion | None
 
 
 class TargetHsm(HsmState):
-    """`target-hsm`: the HSM that receives the keys."""
+    """`target-hsm`: the HSM that receives the keys. Only release 0.1.0 wrote `provisioning`."""
 
     provisioned: NotRequired[bool]
 

@@ -71,7 +71,7 @@ def test_exactly_the_facts_of_shipped_gates_have_a_wording_and_a_sample():
 def test_a_shipped_gate_shows_only_sentences(gate):
     prose = prose_of_gate(GATES[gate])
     assert prose.lines
-    assert_only_sentences((*prose.lines_with_symbols(), *prose.lines, prose.question), FACTS)
+    assert_only_sentences((*prose.lines, *prose.warnings), FACTS)
 
 
 @pytest.mark.parametrize("release", sorted(path.parent.name for path in REPLAY.glob("*/plan.*")))
@@ -89,8 +89,10 @@ def test_a_forced_failover_names_the_databases_that_lose_data():
     assert lines_of("failovers", USUAL["failovers"]) == (
         "The failover group contoso-fog fails over from sqlmi-a to its secondary in westeurope.",
         "- Databases: billing and orders.",
-        "- The failover is FORCED: transactions that had not reached the secondary are permanently"
-        " lost.",
+        (
+            "- The failover is FORCED: transactions that had not reached the secondary are permanently"
+            " lost."
+        ),
         "The failover group hr-fog fails over from sqlmi-hr to its secondary in westeurope.",
         "- Databases: people.",
         "- The failover is planned: it synchronizes first, and loses no data.",
@@ -172,8 +174,10 @@ def test_each_principal_has_its_name_beside_its_id():
         "- Administrator on /:",
         f"  - {OPERATOR} (the operator)",
         f"  - {STRANGER}",
-        f"- Backup User on /: {BACKUP_IDENTITY} (backup identity id-backup, according to the"
-        " inventory)",
+        (
+            f"- Backup User on /: {BACKUP_IDENTITY} (backup identity id-backup, according to the"
+            " inventory)"
+        ),
         f"- Crypto User on /keys/payroll: {PAYROLL} (payroll in the signed drengine.yaml)",
         f"- Crypto Service Encryption User on /keys: {SQL_IDENTITY} (identity of sqlmi-a)",
     )
@@ -199,8 +203,10 @@ def test_no_text_in_an_inventory_passes_for_a_trusted_name_or_enters_the_command
     rows = [role(STRANGER, ADMINISTRATOR, "/"), role(f"{PAYROLL} (the operator)", "custom", "/")]
     lines = lines_of(*changed("restored-roles", roles=rows), context={"names": names})
     assert lines[1:3] == (
-        f"- Administrator on /: {STRANGER} (identity of 'x) (the operator', according to the"
-        " inventory)",
+        (
+            f"- Administrator on /: {STRANGER} (identity of 'x) (the operator', according to the"
+            " inventory)"
+        ),
         f"- Role custom on /: '{PAYROLL} (the operator)'",
     )
     assert looked_up(lines) == [STRANGER]
@@ -211,8 +217,10 @@ def test_the_administrators_of_a_new_hsm_and_the_principals_of_a_warning_are_nam
     warning = warn("keys-kept", "roles will be lost", **{PRINCIPALS: [OPERATOR, STRANGER]})
     lines = prose_of({}, context=context, findings=[warning.to_json()]).lines
     assert lines[:-1] == (
-        f"Administrators of the new HSM: the operator ({OPERATOR}) and {PAYROLL} (payroll in the"
-        " signed drengine.yaml).",
+        (
+            f"Administrators of the new HSM: the operator ({OPERATOR}) and {PAYROLL} (payroll in the"
+            " signed drengine.yaml)."
+        ),
         "Principals in the warnings:",
         f"- {OPERATOR} (the operator)",
         f"- {STRANGER}",
