@@ -1,4 +1,4 @@
-"""Find the names of the principals that a gate's request mentions. Nothing is read from Azure.
+"""Find the names of the principals that a gate's request mentions.
 
 The names go into the request's context, so that every display has them, also on a machine without
 the kit. They aren't facts: a name that changes voids no approval.
@@ -7,64 +7,79 @@ the kit. They aren't facts: a name that changes voids no approval.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
 
-from drengine.engine.context import RunContext
+from drengine.engine.context import RunContext, read_step_facts
 from drengine.errors import DrError
-from drengine.model.canonical import plain
+from drengine.model.canonical import JsonObject, plain
 from drengine.model.ids import GUID
 from drengine.model.inventory import Inventory
 from drengine.model.known import SignedEstate
+from drengine.model.marks import FACTS_WITH_ROLES
+from drengine.model.plan import Plan
+from drengine.model.shapes.hsm_facts import BackupIdentity
 from drengine.model.shapes.gate_context import KnownPrincipal
 
+_BACKUP_IDENTITY: Final = "backup-identity"
 _MAX_NAMES: Final = 200
 """This keeps the request within a journal record. The others are left to the lookup command."""
 
 
-def find_principal_names(active_run: RunContext, shown: object) -> list[KnownPrincipal]:
-    """Return the known principals whose object id appears anywhere in `shown`."""
+async def read_backup_identity(
+    active_run: RunContext, step_id: str, facts: JsonObject, reads: Reads
+) -> list[KnownPrincipal]:
+    """Return the backup identity if a gate lists an HSM's role assignments, where it usually is.
+
+    Neither the HSM's resource nor an inventory has its object id, so it is read from Azure.
+    """
+    if not any(facts.get(name, {}).get("roles") for name in FACTS_WITH_ROLES):
+        return []
+    fact = await read_step_facts(active_run, step_id, (_BACKUP_IDENTITY,), reads)
+    identity: BackupIdentity = fact[_BACKUP_IDENTITY]
+    if not identity.get("principal"):
+        return []
+    principal = identity["principal"].lower()
+    return [{"id": principal, "kind": "backup-identity", "name": identity["name"]}]
+
+
+def find_principal_names(
+    active_run: RunContext, shown: object, others: Iterable[KnownPrincipal]
+) -> list[KnownPrincipal]:
+    """Return those of the plan's principals and `others` whose id appears anywhere in `shown`."""
     mentioned = set(GUID.findall(json.dumps(plain(shown)).lower()))
     if not mentioned:
         return []
     names: dict[str, KnownPrincipal] = {}
-    for known in _list_known_principals(active_run):
+    # The first name of a principal counts, so the most reliable sources come first.
+    for known in (*_list_planned(active_run.env.plan), *others, *_list_recorded(active_run)):
         if known["id"] in mentioned:
             names.setdefault(known["id"], known)
     return [*names.values()][:_MAX_NAMES]
 
 
-def _list_known_principals(active_run: RunContext) -> Iterator[KnownPrincipal]:
-    """Yield each principal that the plan knows, with the most reliable sources first."""
-    plan = active_run.env.plan
+def _list_planned(plan: Plan) -> Iterator[KnownPrincipal]:
+    """Yield the operator, and the applications that the kit's owners have signed."""
     yield {"id": plan.cloud.principal.lower(), "kind": "operator", "name": ""}
     for name, principal in SignedEstate.of_plan(plan.summary).consumers.items():
         yield {"id": principal.lower(), "kind": "application", "name": name}
+
+
+def _list_recorded(active_run: RunContext) -> list[KnownPrincipal]:
+    """Return the consumers' identities in the run's inventory; empty if it has no usable one."""
     inputs = active_run.chain.state.first_record["inputs"]
-    name_of = active_run.runbook.name_of
+    reference: Any = inputs.get(active_run.runbook.name_of("inventory"))
+    if not reference:
+        return []
     try:
-        inventory = json.loads(
-            active_run.env.store.get_object(inputs[name_of("inventory")]["sha256"])
-        )
-        backup_identity = str(inputs.get(name_of("storage_identity")) or "")
-        recorded = [*principals_in_inventory(inventory, backup_identity)]
+        inventory = json.loads(active_run.env.store.get_object(reference["sha256"]))
+        return [*list_consumer_identities(inventory)]
     except (DrError, LookupError, TypeError, ValueError, AttributeError):
-        return  # there is no usable inventory, and a missing name must not stop a gate
-    yield from recorded
+        return []  # a missing name must not stop a gate; the steps that need the file report it
 
 
-def principals_in_inventory(inventory: Inventory, backup_identity: str) -> Iterator[KnownPrincipal]:
-    """Yield the identities of an inventory's HSM and of its consumers.
-
-    `backup_identity` is the resource id of the identity with which the run accesses the backups.
-    """
-    for identity, principal in inventory["hsm"].get("identity_principals", {}).items():
-        is_for_backups = identity.lower() == backup_identity.lower()
-        yield {
-            "id": principal.lower(),
-            "kind": "backup-identity" if is_for_backups else "hsm-identity",
-            "name": identity.rpartition("/")[2],
-        }
+def list_consumer_identities(inventory: Inventory) -> Iterator[KnownPrincipal]:
+    """Yield the identities of an inventory's managed instances and other consumers."""
     for consumer in (*(inventory.get("instances") or ()), *(inventory.get("consumers") or ())):
         for principal in consumer.get("principals") or ():
             yield {"id": principal.lower(), "kind": "consumer", "name": consumer["name"]}

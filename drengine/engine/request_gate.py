@@ -15,7 +15,7 @@ from drengine.engine.context import (
 )
 from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
 from drengine.engine.environment import Environment
-from drengine.engine.principal_names import find_principal_names
+from drengine.engine.principal_names import find_principal_names, read_backup_identity
 from drengine.engine.run_state import read_state
 from drengine.errors import DrError
 from drengine.model.canonical import digest
@@ -51,6 +51,7 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
             else:
                 facts = await read_step_facts(active_run, step_id, gate.facts, reads)
                 findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
+            backup_identity = await read_backup_identity(active_run, step_id, facts, reads)
         except DrError as error:
             record_failure(active_run, step_id, error, exchanges)
             return
@@ -85,7 +86,8 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
     if asked_again:
         request.setdefault("context", {})["asked_again"] = asked_again
     admins = [effect.get("admins") for effect in context.get("effects", ())]
-    if names := find_principal_names(active_run, [facts, request["findings"], admins]):
+    mentions = [facts, request["findings"], admins]
+    if names := find_principal_names(active_run, mentions, backup_identity):
         request.setdefault("context", {})["names"] = names
     if plan.cloud.name in NATIONAL_GRAPH_HOSTS:
         request.setdefault("context", {})["cloud"] = plan.cloud.name

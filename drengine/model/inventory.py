@@ -144,7 +144,6 @@ class HsmEntry(ResourceEntry, total=False):
         tenant: the id of its Microsoft Entra tenant.
         admins: the object ids of its initial administrators.
         identities: the resource ids of its user-assigned identities.
-        identity_principals: such a resource id -> its object id, by which gates name it.
         sku: such as `Standard_B1`.
         soft_delete_days: how long it can be recovered after a deletion.
         public_access: `Enabled` or `Disabled`; if it is absent, `Enabled` is assumed.
@@ -161,7 +160,6 @@ class HsmEntry(ResourceEntry, total=False):
     tenant: str
     admins: Sequence[str]
     identities: Sequence[str]
-    identity_principals: dict[str, str]
     sku: str
     tags: dict[str, str]
     purge_protection: bool

@@ -15,7 +15,7 @@ UNSIGNED: Final = "unsigned"
 It is not part of the summary's `kit`, because released versions refuse unknown members there.
 """
 
-_FACTS_WITH_ROLES: Final = frozenset({"restored-roles", "standby-roles"})
+FACTS_WITH_ROLES: Final = frozenset({"restored-roles", "standby-roles"})
 
 
 class MarkKind(StrEnum):
@@ -93,7 +93,7 @@ def marks_at_gate(
             beside a fact that lists role assignments.
         is_first: whether it is the first gate, which alone shows `NOT_COMPARED` marks.
     """
-    shows_roles = not _FACTS_WITH_ROLES.isdisjoint(facts)
+    shows_roles = not FACTS_WITH_ROLES.isdisjoint(facts)
     for mark in marks:
         if mark.kind in (MarkKind.NEW_ROLE, MarkKind.ROLES_NOT_COMPARED):
             is_shown = shows_roles

@@ -18,13 +18,13 @@ class KnownPrincipal(TypedDict):
 
     Attributes:
         id: its object id, in lower case.
-        kind: an `application` is an entry of `drengine.yaml` that an owner has signed. The names
-            of a `consumer`, the `backup-identity` and another `hsm-identity` are the inventory's.
+        kind: an `application` is an entry of `drengine.yaml` that an owner has signed. The name
+            of a `consumer` is the inventory's, and that of the `backup-identity` is an input's.
         name: empty for the operator.
     """
 
     id: str
-    kind: Literal["operator", "application", "consumer", "backup-identity", "hsm-identity"]
+    kind: Literal["operator", "application", "consumer", "backup-identity"]
     name: str
 
 

@@ -189,6 +189,17 @@ class RoleRow(TypedDict):
     of: list[str]
 
 
+class BackupIdentity(TypedDict):
+    """`backup-identity`: the managed identity that accesses the backups; empty strings for none.
+
+    Attributes:
+        principal: its object id; also empty if it can't be read.
+    """
+
+    name: str
+    principal: str
+
+
 class RestoredRoles(TypedDict, total=False):
     """`restored-roles` and `standby-roles`: the role assignments that an inventory records.
 

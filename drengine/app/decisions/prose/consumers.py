@@ -200,7 +200,8 @@ def describe_reseed(fact: list[GroupToReseed]) -> Iterator[str]:
         if dropped := [
             database_id.rpartition("/managedInstances/")[2] for database_id in reseed["drop"]
         ]:
-            yield f"Permanently drops {join_names(dropped).replace('/databases/', '/')}."
+            names = join_names(dropped).replace("/databases/", "/")
+            yield f"Permanently drops these secondary databases: {names}."
             yield "The run first gives them time to heal, which can take an hour or more."
         if reseed.get("discards_writes"):
             yield f"They may have transactions that {primary} lacks. These are permanently lost."

@@ -226,7 +226,7 @@ def _describe_assignments(rows: Iterable[RoleRow], principals: Principals) -> It
 
 
 def describe_extension(fact: RegionExtension) -> Iterator[str]:
-    """Yield which region an HSM gets, and what its private endpoints mean for that."""
+    """Yield which region an HSM gets, or why it can't get it."""
     name, region = fact["name"], fact["region"]
     if not fact["exists"]:
         state = "is soft-deleted" if fact.get("is_deleted") else "was not found in Azure"
@@ -239,5 +239,3 @@ def describe_extension(fact: RegionExtension) -> Iterator[str]:
         yield f"All its keys and role assignments will be replicated to {region}."
     if not fact["offered"]:
         yield f"Managed HSMs are not offered in {region} to this subscription."
-    if count := fact.get("private_endpoints"):
-        yield f"It has {format_count(count, 'private endpoint')}."

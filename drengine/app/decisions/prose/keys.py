@@ -13,9 +13,9 @@ from drengine.model.shapes.key_facts import KeyGaps, VaultPairState, VersionsToR
 def describe_retirement(fact: VersionsToRetire) -> Iterator[str]:
     """Yield the key versions that are retired, and the instances and standbys that have them."""
     if fact["whole"]:
-        heading = f"The whole key {fact['key']} is retired, with these versions:"
+        heading = f"The whole key {fact['key']} will be retired, with these versions:"
     else:
-        heading = f"These versions of the key {fact['key']} are retired:"
+        heading = f"These versions of the key {fact['key']} will be retired:"
     if not fact["versions"]:
         yield f"The plan retires no version of the key {fact['key']}."
     yield from bullets(heading, fact["versions"])

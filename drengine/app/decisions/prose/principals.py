@@ -15,12 +15,11 @@ from drengine.model.shapes.gate_context import NATIONAL_GRAPH_HOSTS, GateContext
 
 _PLAIN_NAME: Final = re.compile(r"[\w./@-]+", re.ASCII)
 _CONFIRMED: Final = {"operator": "the operator", "application": "{} in the signed drengine.yaml"}
-_FROM_INVENTORY: Final = {
+_UNCONFIRMED: Final = {
     "consumer": "identity of {}, according to the inventory",
-    "backup-identity": "backup identity {}, according to the inventory",
-    "hsm-identity": "HSM identity {}, according to the inventory",
+    "backup-identity": "this run's backup identity {}",
 }
-"""No owner signs the names in an inventory, so the lookup command includes these principals."""
+"""No owner has signed these names, so the lookup command includes their principals."""
 
 _GLOBAL_GRAPH: Final = "graph.microsoft.com"
 _MAX_LOOKUPS: Final = 1000
@@ -61,8 +60,8 @@ class Principals:
             return f"{_quote(principal)} ({'; '.join(names)})"
         self.note(principal)
         known = self._known.get(principal.lower())
-        if known and known["kind"] in _FROM_INVENTORY:
-            name = _FROM_INVENTORY[known["kind"]].format(_quote(known["name"]))
+        if known and known["kind"] in _UNCONFIRMED:
+            name = _UNCONFIRMED[known["kind"]].format(_quote(known["name"]))
             return f"{_quote(principal)} ({name})"
         return _quote(principal)
 

@@ -68,7 +68,7 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     findings = shown.get("findings", ())
     principals = Principals(context)
     names = names_in([context, asked.facts])
-    lines = []
+    lines: list[str] = []
     if "asked_again" in context:
         lines += describe_asking_again(context["asked_again"])
     lines += describe_hsms(context)

@@ -72,8 +72,8 @@ def describe_rollback(fact: RollbackEffects) -> Iterator[str]:
     name = fact["name"]
     if fact["restored_at"]:
         yield (
-            f"This undoes the restore into {name} of {format_time(fact['restored_at'])}. The backup"
-            f" from before it was chosen by {fact['found_by']}."
+            f"This undoes the restore into {name} at {format_time(fact['restored_at'])}, with an"
+            f" earlier backup (identified by {fact['found_by']})."
         )
     if fact["regions"]:
         yield f"{name} is also replicated to {join_names(fact['regions'])}."

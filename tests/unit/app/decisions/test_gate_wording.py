@@ -35,7 +35,7 @@ from support.gate_facts import (
 )
 
 from drengine.app.decisions.prose.wording import FACTS
-from drengine.engine.principal_names import principals_in_inventory
+from drengine.engine.principal_names import list_consumer_identities
 from drengine.model.findings import ANNOUNCES, PRINCIPALS, ok, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
 
@@ -142,7 +142,7 @@ def groups(**members):
         (changed("lost-region", hsm_regions=["northeurope", "uksouth"]), "replica in uksouth"),
         (("reseed", [{**RESEED, "discards_writes": True}]), "These are permanently lost."),
         (("reseed", [{**RESEED, "failed_over": True}]), "may have written to them"),
-        (changed("retiring", whole=False), "These versions of the key tde are retired:"),
+        (changed("retiring", whole=False), "These versions of the key tde will be retired:"),
         (("target-hsm", {"not_checked": "b does not exist"}), "(target-hsm): b does not exist."),
     ],
 )
@@ -174,16 +174,13 @@ def test_each_principal_has_its_name_beside_its_id():
         "- Administrator on /:",
         f"  - {OPERATOR} (the operator)",
         f"  - {STRANGER}",
-        (
-            f"- Backup User on /: {BACKUP_IDENTITY} (backup identity id-backup, according to the"
-            " inventory)"
-        ),
+        f"- Backup User on /: {BACKUP_IDENTITY} (this run's backup identity id-backup)",
         f"- Crypto User on /keys/payroll: {PAYROLL} (payroll in the signed drengine.yaml)",
         f"- Crypto Service Encryption User on /keys: {SQL_IDENTITY} (identity of sqlmi-a)",
     )
 
 
-def test_one_command_looks_up_the_strangers_and_those_that_only_the_inventory_names():
+def test_one_command_looks_up_the_strangers_and_those_whose_name_is_unsigned():
     facts = {name: USUAL[name] for name in ("restored-roles", "key-gaps", "refresh-changes")}
     assert looked_up(prose_of(facts, context=CONTEXT).lines) == [STRANGER, BACKUP_IDENTITY]
 
@@ -228,15 +225,12 @@ def test_the_administrators_of_a_new_hsm_and_the_principals_of_a_warning_are_nam
     assert looked_up(lines) == [STRANGER]
 
 
-def test_an_inventory_names_the_identities_of_the_hsm_and_of_its_consumers():
+def test_an_inventory_names_the_identities_of_its_consumers():
     inventory = {
-        "hsm": {"identity_principals": {"/ids/Backup": "A", "/ids/logs": "b"}},
         "instances": [{"name": "sqlmi-a", "principals": ["c"]}],
         "consumers": [{"name": "files", "principals": ["d"]}, {"name": "unread"}],
     }
-    assert [(*known.values(),) for known in principals_in_inventory(inventory, "/ids/backup")] == [
-        ("a", "backup-identity", "Backup"),
-        ("b", "hsm-identity", "logs"),
+    assert [(*known.values(),) for known in list_consumer_identities(inventory)] == [
         ("c", "consumer", "sqlmi-a"),
         ("d", "consumer", "files"),
     ]
