@@ -10,6 +10,7 @@ import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from drengine.actions.cached_reads import CachedReads
 from drengine.engine.context import RunContext, read_step_facts
 from drengine.errors import DrError
 from drengine.model.canonical import JsonObject, plain
@@ -18,8 +19,8 @@ from drengine.model.inventory import Inventory
 from drengine.model.known import SignedEstate
 from drengine.model.marks import FACTS_WITH_ROLES
 from drengine.model.plan import Plan
-from drengine.model.shapes.hsm_facts import BackupIdentity
 from drengine.model.shapes.gate_context import KnownPrincipal
+from drengine.model.shapes.hsm_facts import BackupIdentity
 
 _BACKUP_IDENTITY: Final = "backup-identity"
 _MAX_NAMES: Final = 200
@@ -27,7 +28,7 @@ _MAX_NAMES: Final = 200
 
 
 async def read_backup_identity(
-    active_run: RunContext, step_id: str, facts: JsonObject, reads: Reads
+    active_run: RunContext, step_id: str, facts: JsonObject, reads: CachedReads
 ) -> list[KnownPrincipal]:
     """Return the backup identity if a gate lists an HSM's role assignments, where it usually is.
 

@@ -5,13 +5,14 @@ That includes SQL Servers with an EKM provider. SQL Managed Instances are checke
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.consumers import DISK_SET, FIRST_TAG, KINDS, OTHER, Switch, kind_of
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
+from drengine.model.shapes.consumer_facts import ConsumerKeys, ConsumersToSwitch, EkmServers
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
@@ -40,7 +41,8 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     # is absent or unusable only warns, unless no consumer has its key and the run has nothing else
     # to do. `missing` maps "KEY PROBLEM" to the names of consumers; it is also empty if this
     # principal may not list the target's keys.
-    keys, rule = facts["consumer-keys"], "consumer-keys"
+    keys: ConsumerKeys = facts["consumer-keys"]
+    rule = "consumer-keys"
     target, missing = keys["target"], keys["missing"]
     if keys["is_source"]:
         text = f"{target} is the HSM that the consumers use: there is nothing to switch"
@@ -58,7 +60,7 @@ def target_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
             block(rule, f"{target} has no purge protection, which all consumers ask for", advice),
         )
     without_key = {name for names in missing.values() for name in names}
-    advice = "Others are switched. These stay without a key until a backup that has it is restored."
+    advice = "The other consumers are switched. These have no key until you restore a backup of it."
     warnings = tuple(
         warn(rule, f"{format_names(names)}: {key}", advice)
         for key, names in sorted(missing.items())
@@ -87,22 +89,24 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Consumers that no run can switch, or perhaps not after a loss, are known beforehand."""
     # Only warns. `switched` are the consumers that the run will switch to the target HSM, `people`
     # those that are left as manual tasks, and `unread` the scopes that the search couldn't read.
-    planned, rule = facts["planned-consumers"], "consumers"
+    planned: ConsumersToSwitch = facts["planned-consumers"]
+    rule = "consumers"
     switched = planned["switched"]
+    names_by_why = _group((consumer["why"], consumer["name"]) for consumer in planned["people"])
+    names_by_kind = _group((consumer["kind"], consumer["name"]) for consumer in switched)
+    advice = "Switch them manually. The run lists the commands when it ends."
     findings = [
-        warn(
-            rule,
-            f"{format_names(names)}: {why}",
-            "The run's end lists them, each with its command.",
-        )
-        for why, names in _names_by(planned["people"], "why").items()
+        warn(rule, f"{format_names(names)}: {why}", advice) for why, names in names_by_why.items()
     ]
-    findings += switch_after_loss_warnings(rule, _names_by(switched, "kind"), _IF_REFUSED)
+    findings += switch_after_loss_warnings(rule, names_by_kind, _IF_REFUSED)
     findings += [
         warn(rule, f"not everything could be searched: {scope}", "Others may use the keys, too.")
         for scope in planned["unread"]
     ]
-    disk_sets = [consumer for consumer in switched if consumer["kind"] == KINDS[DISK_SET].title]
+    # The fact has only the title of each kind, and the plan has the resource type.
+    searched = ctx.plan.get("consumers")
+    in_plan = searched["switched"] if searched else []
+    disk_sets = [consumer for consumer in in_plan if kind_of(consumer["type"]) is KINDS[DISK_SET]]
     if len(disk_sets) > 1 and not any(consumer["first"] for consumer in switched):
         text = f"none of {len(disk_sets)} disk encryption sets is switched before the others"
         findings.append(warn(rule, text, _CHOOSE_FIRST_DISK_SET))
@@ -171,11 +175,11 @@ def switch_after_loss_warnings(
     return warnings
 
 
-def _names_by(rows: Sequence[Mapping[str, Any]], column: str) -> dict[str, list[str]]:
-    """Return the names of the rows, grouped by their value in `column`."""
+def _group(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
+    """Return the names of (group, name) pairs by their group."""
     names: dict[str, list[str]] = {}
-    for row in rows:
-        names.setdefault(str(row[column]), []).append(str(row["name"]))
+    for group, name in pairs:
+        names.setdefault(group, []).append(name)
     return names
 
 
@@ -185,7 +189,8 @@ def ekm_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     # provider. An inactive HSM or a missing key blocks. If the keys can't be listed, `unread` has
     # the error, and that only warns.
     del ctx
-    servers, rule = facts["sqlservers"], "ekm-keys"
+    servers: EkmServers = facts["sqlservers"]
+    rule = "ekm-keys"
     hsm = servers["hsm"]
     if servers["activation"] != "Active":
         state = servers["activation"] or "not there"
@@ -227,7 +232,7 @@ RULES: Final[tuple[Rule, ...]] = (
         ("planned-consumers",),
         _SOURCE,
         consumers_can_switch,
-        reads=("sqlmi.groups",),
+        reads=("consumers.of", "sqlmi.groups"),
     ),
     rule_of(
         NEW_ADDRESS,

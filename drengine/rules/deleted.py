@@ -7,6 +7,7 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, ok, warn
+from drengine.model.shapes.hsm_facts import HsmToUndelete, SoftDeletion
 from drengine.model.times import DAY_MS, instant_ms
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command
@@ -20,7 +21,8 @@ def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A soft-deleted HSM can be brought back until its scheduled purge; then its keys are gone."""
     # Passes if the HSM isn't deleted (only then has it a provisioning `state`). Blocks if it was
     # purged, if its state can't be read, or if its resource group was deleted with it.
-    hsm, rule = facts["deleted-hsm"], "recoverable"
+    hsm: HsmToUndelete = facts["deleted-hsm"]
+    rule = "recoverable"
     name, deleted = hsm["name"], hsm["soft_deleted"]
     if deleted is None and hsm["state"]:
         return (ok(rule, f"{name} is not deleted: it is {hsm['state']}"),)
@@ -33,16 +35,18 @@ def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
             "drengine plan mhsm-full-recovery --class {}   # from its backup", ctx.run_class
         )
         return (block(rule, text, advice),)
-    return tuple(_soft_delete_findings(hsm, ctx.now_ms))
+    return tuple(_soft_delete_findings(hsm, deleted, ctx.now_ms))
 
 
-def _soft_delete_findings(hsm: JsonObject, now_ms: int) -> Iterator[Finding]:
+def _soft_delete_findings(
+    hsm: HsmToUndelete, deleted: SoftDeletion, now_ms: int
+) -> Iterator[Finding]:
     """Yield how long a soft-deleted HSM can be recovered, and what to check before that.
 
     A purge in less than 7 days warns, and so does not knowing who deleted the HSM. A deleted
     resource group (`lost_group`) blocks.
     """
-    rule, name, deleted = "recoverable", hsm["name"], hsm["soft_deleted"]
+    rule, name = "recoverable", hsm["name"]
     purge_date = deleted["scheduled_purge_date"]
     purge_ms = instant_ms(purge_date)
     days_left = None if purge_ms is None else max(purge_ms - now_ms, 0) // DAY_MS
@@ -56,7 +60,7 @@ def _soft_delete_findings(hsm: JsonObject, now_ms: int) -> Iterator[Finding]:
     else:
         yield ok(rule, f"{name} can be recovered until {purge_date}")
     if group := hsm["lost_group"]:
-        text = f"the resource group {group} was deleted too, and {name} comes back into it"
+        text = f"the resource group {group} was deleted too, and {name} is recovered into it"
         advice = "Create it again, then approve: az group create -g {} -l {}"
         yield block(rule, text, command(advice, group, deleted["location"]))
     if not hsm["deleted_by"]:
@@ -71,7 +75,8 @@ def is_recovered(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is back, and active."""
     # Blocks until the undeleted HSM is both provisioned and activated.
     del ctx
-    hsm, rule = facts["deleted-hsm"], "recovered"
+    hsm: HsmToUndelete = facts["deleted-hsm"]
+    rule = "recovered"
     if str(hsm["state"]).lower() in _READY and hsm["activation"] == "Active":
         return (ok(rule, f"{hsm['name']} is back and active"),)
     state = ", ".join(filter(None, (hsm["state"], hsm["activation"]))) or "not alive"

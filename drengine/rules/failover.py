@@ -17,6 +17,8 @@ from drengine.model.fail_back import (
 )
 from drengine.model.findings import BRIEF, Finding, Findings, block, format_names, ok, warn
 from drengine.model.ids import region_key
+from drengine.model.shapes.follow_up_facts import GroupToReseed
+from drengine.model.shapes.region_facts import GroupFailover, LostWithRegion
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.rules.placing import permission_findings
@@ -83,7 +85,8 @@ def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     # A plan that names a new target HSM is blocked if the old HSM has another region or still
     # responds, or if the new one would be in the lost region. A plan that keeps the HSM is blocked
     # if it has no other region.
-    lost, rule = facts["lost-region"], "region-lost"
+    lost: LostWithRegion = facts["lost-region"]
+    rule = "region-lost"
     region, name = lost["region"], lost["hsm"]
     other_regions = [hsm_region for hsm_region in lost["hsm_regions"] if hsm_region != region]
     rebuilds = str(ctx.inputs["target_hsm"]).lower() != str(name).lower()
@@ -126,8 +129,9 @@ def warn_of_data_loss(facts: JsonObject, ctx: RuleContext) -> Findings:
     when = "the region was lost"
     if incident_ms is not None:  # this is the time of the plan, unless someone named another
         when += f" (no later than {utc_seconds(incident_ms)})"
+    failovers: list[GroupFailover] = facts["failovers"]
     warnings = []
-    for failover in facts["failovers"]:
+    for failover in failovers:
         if not failover["data_loss"]:
             continue
         text = (
@@ -154,10 +158,11 @@ def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     findings = []
     only_if = (
-        "Only if the secondary proves that it can use the key, the copy can no longer heal, and its"
-        " primary is online."
+        "The run drops it only if it can no longer heal, its primary database is online, and the"
+        " secondary instance can use the key."
     )
-    for group in facts["reseed"]:
+    groups: list[GroupToReseed] = facts["reseed"]
+    for group in groups:
         name = group["failover_group"].rsplit("/", 1)[-1]
         copies = format_names([_short_database_name(copy) for copy in group["drop"]])
         brief = f"Once approved, the run permanently drops {copies}, unless they heal."

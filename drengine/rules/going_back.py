@@ -11,8 +11,23 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
+from drengine.model.findings import (
+    PRINCIPALS,
+    Finding,
+    Findings,
+    block,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.hsm_facts import FailbackTarget
+from drengine.model.shapes.restore_facts import (
+    AffectedConsumers,
+    RollbackConsumers,
+    RollbackEffects,
+)
 from drengine.rules.contract import BACKUPS, DOCS, SAFETY, Rule, RuleContext, rule_of
 from drengine.rules.hsm import RESTORE_IS_DONE, backup_fits
 from drengine.rules.key_users import users_of_lost_keys
@@ -27,7 +42,8 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
     # or is permanently lost, so that the run creates a new one. It blocks in any other state, and
     # if either HSM lacks the identity for the backup storage. `source` is the present production
     # HSM; `planned` says whether the target existed at planning, and `alive` whether it does now.
-    hsm, rule = facts["original-hsm"], "failback-target"
+    hsm: FailbackTarget = facts["original-hsm"]
+    rule = "failback-target"
     name = hsm["name"]
     if name.lower() == hsm["source"].lower():
         text = f"{name} is both the HSM that is used now and the one to return to"
@@ -39,7 +55,7 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"{name} is only deleted, until {deleted['scheduled_purge_date']}: it can be recovered"
         )
         advice = command(
-            "Bring it back first, then plan again: drengine plan mhsm-recover-deleted --class {}"
+            "Recover it first, then plan again: drengine plan mhsm-recover-deleted --class {}"
             " --input hsm={} --out plan.json",
             ctx.run_class,
             name,
@@ -52,7 +68,7 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{name} lived when the plan was made, and is gone"
         return (block(rule, text, "Plan again: a new HSM is then created."),)
     if problems := hsm["problems"]:
-        advice = "Nothing was changed there. Look whether it is the right HSM, then plan again."
+        advice = "Nothing was changed there. Check that it is the right HSM, then plan again."
         return (block(rule, f"{name} can't be returned to: {'; '.join(problems)}", advice),)
     if without_identity := hsm["without_identity"]:
         identity = ctx.inputs["storage_identity"]
@@ -104,7 +120,8 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings.append(
             block(rule, f"{text}: {_format_versions(lost)}", _rescue_advice(difference, lost))
         )
-    findings += users_of_lost_keys(rule, facts["target-users"])
+    affected: AffectedConsumers = facts["target-users"]
+    findings += users_of_lost_keys(rule, affected)
     abandoned = [version for version in only_target if version not in lost]
     if abandoned:
         count = format_count(len(abandoned), "key version")
@@ -114,15 +131,15 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
     if changed := difference["changed"]:
         count = format_count(len(changed), "key version is", "key versions are")
-        text = f"{count} enabled or dated otherwise on {target}"
+        text = f"{count} different on {target} (enabled state or dates)"
         advice = f"They will be as on {source}. Where {target} is right, change them there first."
         findings.append(warn(rule, f"{text}: {_format_versions(changed)}", advice))
     if roles := difference["roles_only_target"]:
-        principals = format_names(sorted({principal for principal, _, _ in roles}))
+        principals = sorted({principal for principal, _, _ in roles})
         count = format_count(len(roles), "role assignment")
-        text = f"{count} that only {target} has will be lost, of: {principals}"
+        text = f"{count} that only {target} has will be lost, of: {format_names(principals)}"
         advice = f"Give those that are still needed on {source} first: the backup has its roles."
-        findings.append(warn(rule, text, advice))
+        findings.append(warn(rule, text, advice, **{PRINCIPALS: principals}))
     text = (
         f"{format_count(difference['common'], 'key version is', 'key versions are')} on both HSMs"
     )
@@ -205,10 +222,11 @@ def can_restore_earlier_backup(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM is active, and its earlier backup is as it was when the plan was made."""
     # For restoring an HSM's own earlier backup into it. Blocks if the HSM isn't active, or if rule
     # H04 refuses the backup folder.
-    return (*_earlier_hsm_findings(facts["earlier"], ctx), *_earlier_backup_findings(facts, ctx))
+    hsm: RollbackEffects = facts["earlier"]
+    return (*_earlier_hsm_findings(hsm, ctx), *_earlier_backup_findings(facts, ctx))
 
 
-def _earlier_hsm_findings(hsm: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+def _earlier_hsm_findings(hsm: RollbackEffects, ctx: RuleContext) -> Iterator[Finding]:
     """Block if the HSM isn't active, and warn if it has a second region."""
     rule, name = "earlier-backup", hsm["name"]
     if hsm["soft_deleted"]:
@@ -248,19 +266,15 @@ def keys_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     # protector needs. Losing other versions, or not knowing what would be lost, warns.
     if ctx.own_work.has_finished("living.restore"):
         return (ok("keys-lost", RESTORE_IS_DONE),)
-    users = facts["earlier-users"]
-    return (*users_of_lost_keys("keys-lost", users), *_lost_key_findings(facts["earlier"], users))
+    users: RollbackConsumers = facts["earlier-users"]
+    hsm: RollbackEffects = facts["earlier"]
+    return (*users_of_lost_keys("keys-lost", users), *_lost_key_findings(hsm, users))
 
 
-def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
+def _lost_key_findings(hsm: RollbackEffects, users: RollbackConsumers) -> Iterator[Finding]:
     """Yield which key versions the restore would remove, and which it would bring back.
 
     Only the loss of a version that is a TDE protector blocks.
-
-    Parameters:
-        hsm: the fact `earlier`. `keys_then` is the number of versions in the backup, or None if no
-            inventory shows it.
-        users: the fact `earlier-users`. `partly_lost` are the keys that lose only some versions.
     """
     rule, name = "keys-lost", hsm["name"]
     if "would_be_lost" not in hsm:
@@ -291,11 +305,11 @@ def _lost_key_findings(hsm: JsonObject, users: JsonObject) -> Iterator[Finding]:
     if hsm["keys_then"] is None:
         if keys := hsm["unsure_protectors"]:
             text = (
-                "databases are protected now by keys of which nothing tells whether the backup has"
-                f" them: {format_names(keys)}"
+                "it is not known whether the backup has these keys, which protect databases"
+                f" now: {format_names(keys)}"
             )
             yield warn(rule, text, "Without them the databases go down.")
-        text = "there is no inventory: only keys that are younger than the backup are known to go"
+        text = "there is no inventory: only keys newer than the backup are known to be lost"
         key_count = hsm["keys_before_restore"]
         if key_count is not None:
             text += f". Before that restore there were {key_count} keys"

@@ -10,7 +10,7 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import ANNOUNCES, Finding, Findings, ok, warn
+from drengine.model.findings import ANNOUNCES, PRINCIPALS, Finding, Findings, ok, warn
 from drengine.rules.contract import DOCS, RECOVERY, Rule, RuleContext, rule_of
 
 _LIKE_SOURCE: Final = "like-source"
@@ -119,11 +119,14 @@ def unsigned_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterat
     a recovery kit nothing is signed, and nothing is yielded.
     """
     for new_id in ctx.signed.new_among(ids):
-        subject = new_id if new_id.startswith("/") else f"the principal {new_id}"
+        is_resource = new_id.startswith("/")
+        subject = new_id if is_resource else f"the principal {new_id}"
+        mentions = {} if is_resource else {PRINCIPALS: [new_id]}
         yield warn(
             rule,
             f"NEW since an owner signed version {ctx.signed.version} of the kit: {subject}",
             "Confirm that it belongs to your estate before you approve.",
+            **mentions,
         )
 
 

@@ -10,13 +10,12 @@ from collections.abc import Iterable, Iterator
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, block, format_names, warn
 from drengine.model.key_users import APPLICATION
+from drengine.model.shapes.restore_facts import AffectedConsumers, StrandedConsumer
 
 
 def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:
     """Yield a warning for each unchecked scope, where a consumer may have been missed."""
-    advice = (
-        "Approving accepts that it may lose the key. The HSM's audit log shows who used the key."
-    )
+    advice = "If you approve, it may lose the key. The HSM's audit log shows who has used the key."
     for gap in gaps:
         yield warn(rule, f"a consumer may have been missed: {gap}", advice)
 
@@ -43,7 +42,8 @@ def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> 
     one, but will need the key there. The findings block, or only warn if `blocks` is false.
     """
     report = block if blocks else warn
-    for consumer in search.get("stranded") or ():
+    stranded: list[StrandedConsumer] = search.get("stranded") or []
+    for consumer in stranded:
         text = (
             f"the {consumer['user']} still uses the key from the lost HSM {consumer['lost_hsm']},"
             " and this HSM may have the only copy"
@@ -51,7 +51,7 @@ def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> 
         yield report(rule, text, f"Switch it first: {consumer['switch']}")
 
 
-def users_of_lost_keys(rule: str, search: JsonObject) -> Iterator[Finding]:
+def users_of_lost_keys(rule: str, search: AffectedConsumers) -> Iterator[Finding]:
     """Block a restore that takes a key from a consumer, and warn of unchecked scopes.
 
     `search` describes the key versions that the restore would remove: `users` are their consumers,

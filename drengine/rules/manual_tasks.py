@@ -7,6 +7,7 @@ from typing import Final
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import BRIEF, Findings, format_count, format_names, ok, reminder, warn
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.follow_up_facts import ChangesToMake
 from drengine.rules.contract import Rule, RuleContext, rule_of
 from drengine.rules.inventory import unsigned_warnings
 
@@ -33,7 +34,8 @@ def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
     # For the follow-up run of a recovery. Warns of each missing item that the run can't restore
     # itself, of earlier recoveries whose follow-up never succeeded, and of ids that the kit's
     # owners didn't sign. Never blocks.
-    tasks = facts["planned-changes"]["left_to_people"]
+    changes: ChangesToMake = facts["planned-changes"]
+    tasks = changes["left_to_people"]
     listed = list(tasks[:_MAX_TASKS_SHOWN])
     if unlisted_count := len(tasks[_MAX_TASKS_SHOWN:]):
         listed.append(format_count(unlisted_count, "further item"))
@@ -49,7 +51,7 @@ def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings.append(
             warn(_LEFT_TO_PEOPLE, text, "Name what is no longer wanted in accept_missing.")
         )
-    findings += unsigned_warnings(_LEFT_TO_PEOPLE, facts["planned-changes"].get("new", ()), ctx)
+    findings += unsigned_warnings(_LEFT_TO_PEOPLE, changes.get("new", ()), ctx)
     return tuple(findings) or (
         ok(_LEFT_TO_PEOPLE, "the run can restore everything that is missing"),
     )

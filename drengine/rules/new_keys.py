@@ -20,7 +20,8 @@ def new_key_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The new key is no weaker than the protector, in type, size, operations and exportability."""
     # Only warns: the plan has already refused a weaker key that no one asked for.
     del ctx
-    warnings = warn_if_weaker("new-key", facts["new-key"])
+    replacement: KeyReplacement | None = facts["new-key"]
+    warnings = warn_if_weaker("new-key", replacement)
     return warnings or (ok("new-key", "no protector is replaced with a weaker key"),)
 
 
@@ -29,7 +30,8 @@ def new_version_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks only an existing version that can't work. A plan that retires that one, too, always
     # passes, so that a compromised key can be replaced.
     del ctx
-    rule, replacement = "new-version", facts["new-version"]
+    replacement: KeyReplacement | None = facts["new-version"]
+    rule = "new-version"
     if replacement is None:
         return (ok(rule, "the plan has no new version to compare"),)
     findings = list(warn_if_weaker(rule, replacement))

@@ -9,6 +9,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.region_facts import RegionExtension
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
@@ -25,11 +26,11 @@ def extendable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """An active HSM has one further region at most, and not every region can be that."""
     # Checks adding a second region to an HSM (multi-region replication). Returns the blocking
     # findings if there are any; else warnings on cost and geography, or OK if it has the region.
-    hsm = facts["extension"]
+    hsm: RegionExtension = facts["extension"]
     return tuple(_extension_obstacles(hsm, ctx)) or _extension_warnings(hsm)
 
 
-def _why_inactive(hsm: JsonObject) -> tuple[str, str] | None:
+def _why_inactive(hsm: RegionExtension) -> tuple[str, str] | None:
     """Return the state of an HSM that isn't active, and the remedy; None if it is active."""
     if hsm.get("is_deleted"):
         return "is soft-deleted", "Recover it first: drengine explain mhsm-recover-deleted"
@@ -40,7 +41,7 @@ def _why_inactive(hsm: JsonObject) -> tuple[str, str] | None:
     return None
 
 
-def _extension_obstacles(hsm: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+def _extension_obstacles(hsm: RegionExtension, ctx: RuleContext) -> Iterator[Finding]:
     """Yield a blocking finding for each reason why the HSM can't be extended to the region."""
     rule, name, region = "extendable", hsm["name"], hsm["region"]
     if inactive := _why_inactive(hsm):
@@ -68,13 +69,13 @@ def _extension_obstacles(hsm: JsonObject, ctx: RuleContext) -> Iterator[Finding]
         yield block(rule, text, "Those where they are: az provider show -n Microsoft.KeyVault")
 
 
-def _extension_warnings(hsm: JsonObject) -> Findings:
+def _extension_warnings(hsm: RegionExtension) -> Findings:
     """Return what an approver should know before a possible extension: cost and geography."""
     rule, name, region = "extendable", hsm["name"], hsm["region"]
     if region in hsm["regions"]:
         return (ok(rule, f"{name} is extended to {region} already"),)
     cost = f"from then on {name} ({hsm['sku']}) is billed twice"
-    freeze = "For up to 30 minutes no one may change anything on it: its regions could differ then"
+    freeze = "Change nothing on it for 30 minutes, or its two regions may end up different"
     cost_warning = warn(rule, f"{cost}. {freeze}")
     old_geography, new_geography = hsm["geographies"]
     if old_geography and new_geography and old_geography != new_geography:
@@ -82,7 +83,7 @@ def _extension_warnings(hsm: JsonObject) -> Findings:
             f"{region} is in {new_geography}, {name} in {old_geography}: its keys leave their"
             " geography"
         )
-        return (cost_warning, warn(rule, text, "Ask who answers for where keys may be."))
+        return (cost_warning, warn(rule, text, "Check your data residency requirements."))
     return (cost_warning,)
 
 
@@ -90,7 +91,8 @@ def is_extended(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM has its second region."""
     # Blocks until the HSM lists the requested `region` among its additional `regions`.
     del ctx
-    hsm, rule = facts["extension"], "extended"
+    hsm: RegionExtension = facts["extension"]
+    rule = "extended"
     if hsm["region"] in hsm.get("regions", ()):
         return (ok(rule, f"{hsm['name']} is extended to {hsm['region']}"),)
     return (block(rule, f"{hsm['name']} is not extended to {hsm['region']}"),)

@@ -10,6 +10,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.findings import Findings, block, format_names, ok, warn
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.hsm_facts import SourceHsm
 from drengine.rules.contract import DOCS, SAFETY, Rule, RuleContext, rule_of
 from drengine.rules.roles import restriction_text, restriction_warnings
 from drengine.shell import command
@@ -18,7 +19,8 @@ from drengine.shell import command
 def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The copy has another resource group than the source, so that rights and locks do not mix."""
     # Blocks if the resource group for the new HSM, given by name or id, is that of the source HSM.
-    source, rule = facts["source-hsm"], "own-group"
+    source: SourceHsm = facts["source-hsm"]
+    rule = "own-group"
     group = str(ctx.inputs["resource_group"])
     group_path = group if group.startswith("/") else f"/resourcegroups/{group}"
     if f"{group_path}/".lower() in str(source.get("id", "")).lower():

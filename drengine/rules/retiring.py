@@ -10,6 +10,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.cloud import expiry_text
 from drengine.model.findings import Finding, Findings, all_hold, block, format_names, ok, warn
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.key_facts import KeyGaps
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.rules.key_users import application_advice, gap_warnings, stranded_findings
 from drengine.shell import command, new_version_command
@@ -92,7 +93,8 @@ def other_users(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     rule = "other-users"
     text = "every readable subscription was searched, and no unknown principal may use the key"
-    return tuple(gap_warnings(rule, facts["key-gaps"]["gaps"])) or (ok(rule, text),)
+    search: KeyGaps = facts["key-gaps"]
+    return tuple(gap_warnings(rule, search["gaps"])) or (ok(rule, text),)
 
 
 def standby_key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:

@@ -14,6 +14,7 @@ from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.inventory import HsmEntry
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.hsm_facts import HsmToAdopt, TargetHsm
 from drengine.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -111,7 +112,8 @@ def target_is_ours(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The run's tag is read again before each send that cannot be undone."""
     # Blocks unless the target exists and is tagged with the id of the root run. A target with the
     # source's name must also be the new HSM that this run created under that name.
-    target, rule = facts["target-hsm"], "target-is-ours"
+    target: TargetHsm = facts["target-hsm"]
+    rule = "target-is-ours"
     if not target["exists"]:
         return (block(rule, f"{target['name']} does not exist", "Check the step that creates it."),)
     if target["run_tag"] != ctx.root:
@@ -127,7 +129,8 @@ def target_is_ours(facts: JsonObject, ctx: RuleContext) -> Findings:
 def target_in_tenant(facts: JsonObject, ctx: RuleContext) -> Findings:
     """SQL takes no key from an HSM of another tenant."""
     # Blocks if the target is in another tenant than the sign-in. A missing target passes.
-    target, rule, tenant = facts["target-hsm"], "tenant", ctx.where.tenant
+    target: TargetHsm = facts["target-hsm"]
+    rule, tenant = "tenant", ctx.where.tenant
     if not target["exists"] or target["tenant"].lower() == tenant.lower():
         return (ok(rule, f"you are signed in to tenant {tenant}"),)
     text = f"{target['name']} is in tenant {target['tenant']}, but you are signed in to {tenant}"
@@ -160,7 +163,7 @@ def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Only an HSM whose security domain and administrators are known is taken over."""
     # To adopt is to reuse the HSM that an earlier, abandoned run created. Blocks if that HSM has
     # any of the `problems` that the fact lists. There is no finding if the plan adopts none.
-    hsm = facts["abandoned-hsm"]
+    hsm: HsmToAdopt = facts["abandoned-hsm"]
     if not hsm:
         return ()
     rule, name = "adoptable", hsm["name"]

@@ -9,11 +9,11 @@ from drengine.model.canonical import JsonObject
 from drengine.model.cloud import SQL_KEY_BITS
 from drengine.model.findings import Finding, Findings, block, ok, warn
 from drengine.model.key_properties import is_hsm_protected
+from drengine.model.shapes.key_facts import VaultPairState
 from drengine.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
 _BACKUPS: Final = f"{DOCS}key-vault/general/backup"
-_FACT: Final = "vault-pair"
 _NAME_CONFLICTS: Final = {
     "deleted": "has a deleted key {}, which keeps the name",
     "other": "has another key of the name {}",
@@ -26,12 +26,12 @@ def vaults_fit(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Both vaults are in one geography and tenant, and each instance has one in its region."""
     # Also blocks if a vault's firewall admits no instance, or if an HSM-protected key meets a vault
     # of the Standard tier.
-    pair = facts[_FACT]
+    pair: VaultPairState = facts["vault-pair"]
     findings = (*_placement_findings(pair, ctx.where.tenant), *_tier_findings(pair, ctx))
     return findings or (ok("vault-pair", "the vaults fit the group's instances"),)
 
 
-def _placement_findings(pair: JsonObject, tenant: str) -> Iterator[Finding]:
+def _placement_findings(pair: VaultPairState, tenant: str) -> Iterator[Finding]:
     """Yield a blocking finding for each wrong geography, tenant, region or firewall.
 
     Also warn of each instance whose automatic rotation ends with the switch.
@@ -56,8 +56,8 @@ def _placement_findings(pair: JsonObject, tenant: str) -> Iterator[Finding]:
             yield block("vault-pair", text, "Plan with a vault in the region of each instance.")
         if instance["rotates"]:
             text = (
-                f"the protector of {instance['name']} rotates by itself, and will not after the"
-                " switch"
+                f"the protector of {instance['name']} has automatic rotation, which the switch"
+                " turns off"
             )
             advice = (
                 "A version that one vault makes is missing in the other: rotate with"
@@ -71,7 +71,7 @@ def _placement_findings(pair: JsonObject, tenant: str) -> Iterator[Finding]:
             yield block("vault-pair", text, advice)
 
 
-def _tier_findings(pair: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+def _tier_findings(pair: VaultPairState, ctx: RuleContext) -> Iterator[Finding]:
     """Block each vault of the Standard tier if a key is HSM-protected, which needs Premium."""
     kinds = [key["kind"] for key in pair["keys"]]
     if pair["new_key"]:
@@ -91,6 +91,7 @@ def vaults_are_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Both vaults have purge protection, without which SQL takes no key."""
     # Blocks for each vault without it.
     del ctx
+    pair: VaultPairState = facts["vault-pair"]
     findings = tuple(
         block(
             "vault-protection",
@@ -98,7 +99,7 @@ def vaults_are_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
             command("az keyvault update -n {} --enable-purge-protection true", vault["name"])
             + "   # this can never be undone",
         )
-        for vault in facts[_FACT]["vaults"]
+        for vault in pair["vaults"]
         if not vault["purge_protection"]
     )
     return findings or (ok("vault-protection", "both vaults have purge protection"),)
@@ -107,9 +108,10 @@ def vaults_are_protected(facts: JsonObject, ctx: RuleContext) -> Findings:
 def keys_are_usable(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Each key is RSA with 2048 or 3072 bits, enabled, not expired, and in the first vault."""
     # Blocks for each key that fails. Only its newest version in the first vault is checked.
-    first = facts[_FACT]["vaults"][0]["name"]
+    pair: VaultPairState = facts["vault-pair"]
+    first = pair["vaults"][0]["name"]
     findings = []
-    for key in facts[_FACT]["keys"]:
+    for key in pair["keys"]:
         name, expires = key["name"], key["expires"]
         if not key["versions"]:
             text = f"{first} has no key {name}"
@@ -137,7 +139,7 @@ def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:
     # With a new key, blocks if either vault has a deleted key of its name, or one that this run
     # didn't create. Otherwise blocks for each key that can't be copied to the second vault, because
     # that has a deleted, a different or an outdated key of the name.
-    pair = facts[_FACT]
+    pair: VaultPairState = facts["vault-pair"]
     second = pair["vaults"][1]["name"]
     if new_key := pair["new_key"]:
         if new_key["deleted_in"]:
@@ -151,7 +153,7 @@ def names_are_free(facts: JsonObject, ctx: RuleContext) -> Findings:
     for key in pair["keys"]:
         if why := _NAME_CONFLICTS.get(key["in_second"]):
             recover = command("az keyvault key recover --vault-name {} -n {}", second, key["name"])
-            advice = f"Bring it back: {recover}" if key["in_second"] == "deleted" else _ROTATE
+            advice = f"Recover it: {recover}" if key["in_second"] == "deleted" else _ROTATE
             findings.append(block("vault-names", f"{second} {why.format(key['name'])}", advice))
     return tuple(findings) or (ok("vault-names", f"{second} can take every key"),)
 
@@ -160,10 +162,11 @@ def old_keys_are_copied(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The second vault has the keys that are linked from the first: logs and backups need them."""
     # Only warns, because a rotation is the remedy for a key that can't be copied.
     del ctx
+    pair: VaultPairState = facts["vault-pair"]
     rule = "vault-old-keys"
-    first, second = (vault["name"] for vault in facts[_FACT]["vaults"])
+    first, second = (vault["name"] for vault in pair["vaults"])
     findings = []
-    for key in facts[_FACT]["keys"]:
+    for key in pair["keys"]:
         name, state = key["name"], key["in_second"]
         if state == "equal":
             continue
@@ -189,7 +192,7 @@ RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "vault-pair",
         "The vaults fit the group",
-        (_FACT,),
+        ("vault-pair",),
         _BACKUPS,
         vaults_fit,
         reads=("key_type",),
@@ -197,11 +200,17 @@ RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "vault-protection",
         "The vaults are protected from a purge",
-        (_FACT,),
+        ("vault-pair",),
         SQL_KEYS,
         vaults_are_protected,
     ),
-    rule_of("vault-keys", "SQL can use the keys", (_FACT,), SQL_KEYS, keys_are_usable),
-    rule_of("vault-names", "No other key has the name", (_FACT,), _BACKUPS, names_are_free),
-    rule_of("vault-old-keys", "The older keys are copied", (_FACT,), SQL_KEYS, old_keys_are_copied),
+    rule_of("vault-keys", "SQL can use the keys", ("vault-pair",), SQL_KEYS, keys_are_usable),
+    rule_of("vault-names", "No other key has the name", ("vault-pair",), _BACKUPS, names_are_free),
+    rule_of(
+        "vault-old-keys",
+        "The older keys are copied",
+        ("vault-pair",),
+        SQL_KEYS,
+        old_keys_are_copied,
+    ),
 )
