@@ -14,6 +14,7 @@ from typing import Any, Final
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import Finding, Findings, block, format_names, ok, warn
 from drengine.model.key_validation import NETWORK_CODES, advise_on_failure, describe_failure
+from drengine.model.shapes.consumer_facts import AccessRepair, KeyAttributeChange
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -52,7 +53,7 @@ class AccessCause:
     what: str
     fix: Fix
     how: str
-    request: JsonObject | None = None
+    request: AccessRepair | None = None
     who: str = ""
     blocks_all: bool = False
 
@@ -194,11 +195,12 @@ def _key_cause(hsm: str, key: JsonObject) -> AccessCause:
         )
         how += " --use-managed-identity true --storage-account-name ACCOUNT --blob-container-name"
         return AccessCause(cause_id, text, Fix.PEOPLE, f"{how} CONTAINER --backup-folder FOLDER")
-    change, how = {
+    repairs: dict[str, tuple[KeyAttributeChange, str]] = {
         "is disabled": ({"enabled": True}, "enables the key version"),
         EXPIRED: ({"exp": None}, "moves the date on which the key version expires"),
         "is not valid yet": ({"nbf": None}, "lets the key version be valid from now on"),
-    }[problem]
+    }
+    change, how = repairs[problem]
     return AccessCause(cause_id, text, Fix.RUN, how, {"change": kid, "attributes": change})
 
 

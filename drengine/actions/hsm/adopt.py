@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal
 
 from drengine.actions.action import (
     Absent,
@@ -46,6 +46,7 @@ from drengine.model.findings import block, ok
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import domain_digest
 from drengine.model.run import StepStatus
+from drengine.model.shapes.hsm_facts import HsmToAdopt
 from drengine.model.shapes.placement import AbandonedHsm
 from drengine.model.times import utc_seconds
 from drengine.rules.target import INSTEAD_OF_ADOPTING, UNKNOWN_ADMINISTRATORS, UNKNOWN_DOMAIN
@@ -221,9 +222,9 @@ async def _hsm_problems(ctx: StepContext, abandoned: AbandonedHsm, hsm: HsmResou
     return problems
 
 
-async def observe_abandoned(ctx: StepContext) -> dict[str, Any]:
+async def observe_abandoned(ctx: StepContext) -> HsmToAdopt:
     """Read the HSM that the run will adopt, and its problems; empty if the plan adopts none."""
-    abandoned = ctx.plan.get("abandoned")
+    abandoned: AbandonedHsm | None = ctx.plan.get("abandoned")
     if not abandoned:
         return {}
     hsm = await target_hsm(ctx)

@@ -25,12 +25,14 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import (
     key_parts,
     keys_of,
     named_target,
     quick_spec,
     require_own_target,
+    subscription_of_identity,
 )
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
@@ -43,6 +45,7 @@ from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import RoleEntry
 from drengine.model.known_inputs import given_object
+from drengine.model.shapes.hsm_facts import BackupIdentity, RestoredRoles, RoleRow
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10
@@ -530,7 +533,7 @@ def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
     yield from ([consumer] for consumer in (ctx.plan.get("consumers") or {}).get("switched", ()))
 
 
-def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[dict[str, Any]]:
+def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[RoleRow]:
     """Describe each (role, scope, principal), with the planned resources that own the principal."""
     owners: dict[str, set[str]] = {}
     for members in _key_sharing_groups(ctx):
@@ -548,7 +551,7 @@ def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[dict[
     ]
 
 
-async def observe_restored_roles(ctx: StepContext) -> dict[str, Any]:
+async def observe_restored_roles(ctx: StepContext) -> RestoredRoles:
     """List the role assignments that a restore brings, according to the inventory."""
     inventory = inventory_if_any(ctx)
     roles = {
@@ -566,7 +569,7 @@ async def observe_restored_roles(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_standby_roles(ctx: StepContext) -> dict[str, Any]:
+async def observe_standby_roles(ctx: StepContext) -> RestoredRoles:
     """List the role assignments that an old standby gets with the production HSM's backup.
 
     They are those of the inventory. The result is empty unless the plan attaches a standby.
@@ -575,7 +578,16 @@ async def observe_standby_roles(ctx: StepContext) -> dict[str, Any]:
     return await observe_restored_roles(ctx) if is_attached else {}
 
 
-async def observe_planned_grants(ctx: StepContext) -> list[dict[str, Any]]:
+async def observe_backup_identity(ctx: StepContext) -> BackupIdentity:
+    """Return the identity that accesses the backups, so that a gate can name it among the roles."""
+    identity = str(ctx.inputs.get("storage_identity") or "")
+    if subscription_of_identity(identity) is None:
+        return {"name": "", "principal": ""}
+    principal, _ = await try_read(ctx.cloud.subscription.principal_of(identity))
+    return {"name": identity.rpartition("/")[2], "principal": principal or ""}
+
+
+async def observe_planned_grants(ctx: StepContext) -> list[RoleRow]:
     """List the roles that the planned resources are granted if they can't use their keys."""
     grants = needed_grants(ctx, ({"members": members} for members in _key_sharing_groups(ctx)))
     return _role_rows(ctx, {(CRYPTO_SERVICE_USER, scope, principal) for principal, scope in grants})
@@ -631,6 +643,7 @@ ACTIONS: Final = (GRANT, GRANT_SELF)
 _ROLE_FACT_READS: Final = ("consumers.of", "inventory", "sqlmi.groups")
 
 FACTS: Final = (
+    FactSpec("backup-identity", observe_backup_identity, reads=("storage_identity",)),
     FactSpec("restored-roles", observe_restored_roles, reads=_ROLE_FACT_READS),
     FactSpec("standby-roles", observe_standby_roles, reads=(*_ROLE_FACT_READS, "estate.changes")),
     FactSpec("planned-grants", observe_planned_grants, reads=_ROLE_FACT_READS),

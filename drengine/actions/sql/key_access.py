@@ -29,6 +29,7 @@ from drengine.model.findings import format_count, ok
 from drengine.model.gather import each, gather
 from drengine.model.key_validation import DENIED_CODES
 from drengine.model.records import with_excerpts
+from drengine.model.shapes.consumer_facts import LostAccess
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16
@@ -254,7 +255,7 @@ async def observe_key_access(ctx: StepContext) -> JsonObject:
     return facts
 
 
-async def observe_lost_access(ctx: StepContext) -> JsonObject:
+async def observe_lost_access(ctx: StepContext) -> LostAccess:
     """Return SQL's reasons for the inaccessible databases, and the requests that would fix them."""
     facts = await observe_key_access(ctx)
     return {

@@ -18,6 +18,7 @@ from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import Needs
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.model.shapes.standby_facts import CatchUp
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import instant_ms, utc_seconds
 
@@ -27,7 +28,7 @@ VersionIds = Collection[tuple[str, str]]
 _RULE: Final = "refreshed-keys"
 
 
-async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
+async def observe_catch_up(ctx: StepContext) -> CatchUp:
     """Read the age of the standby's keys, and which of them restoring the backup would remove.
 
     The keys are read too, because a refresh that couldn't write the tag leaves newer keys than the
@@ -37,7 +38,7 @@ async def observe_catch_up(ctx: StepContext) -> dict[str, Any]:
     hsm = await target_hsm(ctx)
     backup_ms = folder_time_ms(ctx.plan["backup"]["folder"]) or 0
     standby = (standby_of(hsm) if hsm else None) or Standby("", "", "")
-    facts = {
+    facts: CatchUp = {
         "standby": ctx.target.name,
         "source": ctx.source.name,
         "exists": hsm is not None,

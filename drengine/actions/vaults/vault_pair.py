@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.key_use.instances import PRIMARY, SECONDARY
@@ -27,6 +27,13 @@ from drengine.model.key_properties import (
     is_hsm_protected,
     properties_of,
     unknown_properties,
+)
+from drengine.model.shapes.key_facts import (
+    NewKeyName,
+    PairedVault,
+    VaultInstance,
+    VaultKey,
+    VaultPairState,
 )
 from drengine.model.shapes.vaults import (
     PlannedVault,
@@ -382,7 +389,7 @@ async def _read_member(ctx: StepContext, role: str, instance: Instance) -> Vault
     }
 
 
-async def observe_pair(ctx: StepContext) -> dict[str, Any]:
+async def observe_pair(ctx: StepContext) -> VaultPairState:
     """Read where the vaults are, how they are protected, and which of the keys they have.
 
     If a vault is in another tenant, no keys are read: `keys` is empty, and `new_key` is None.
@@ -393,7 +400,7 @@ async def observe_pair(ctx: StepContext) -> dict[str, Any]:
     pair, geographies = await gather(read_vault_pair(ctx), ctx.cloud.subscription.geographies())
     planned = ctx.plan["pair"]
     is_readable = all(_is_in_own_tenant(ctx, vault) for vault in pair)
-    vaults = [
+    vaults: list[PairedVault] = [
         {
             "name": vault.name,
             "location": vault.location,
@@ -406,14 +413,14 @@ async def observe_pair(ctx: StepContext) -> dict[str, Any]:
         for vault in pair
     ]
     instances = [_describe_member(member, pair) for member in planned["group"]["members"]]
-    facts: dict[str, Any] = {"vaults": vaults, "instances": instances, "keys": [], "new_key": None}
+    facts: VaultPairState = {"vaults": vaults, "instances": instances, "keys": [], "new_key": None}
     if is_readable:
         facts["keys"] = await each(partial(_describe_key, ctx, pair), planned["keys"])
         facts["new_key"] = await _describe_new_key(ctx, pair, str(planned["new_key"]))
     return facts
 
 
-def _describe_member(member: VaultGroupMember, pair: tuple[Vault, Vault]) -> dict[str, Any]:
+def _describe_member(member: VaultGroupMember, pair: tuple[Vault, Vault]) -> VaultInstance:
     """Return an instance's role and protector as planned, and the vault in its region."""
     vault = vault_in(pair, member["location"])
     return {
@@ -431,27 +438,24 @@ def _is_in_own_tenant(ctx: StepContext, vault: Vault) -> bool:
     return vault.tenant.lower() == ctx.where.tenant.lower()
 
 
-async def _describe_key(ctx: StepContext, pair: tuple[Vault, Vault], key: str) -> dict[str, Any]:
+async def _describe_key(ctx: StepContext, pair: tuple[Vault, Vault], key: str) -> VaultKey:
     """Describe a key's newest version in the first vault, and the key's state in the second."""
     versions = await ctx.cloud.vaults.versions(pair[0], key)
-    facts: dict[str, Any] = {"name": key, "versions": len(versions)}
-    if versions:
-        newest = versions[-1]
-        facts |= {
-            "kind": newest.kty,
-            "bits": newest.bits,
-            "enabled": bool(newest.enabled),
-            "expires": newest.exp,
-        }
-    else:
-        facts |= {"kind": "", "bits": 0, "enabled": False, "expires": None}
-    facts["in_second"] = await state_in_second(ctx.cloud, pair, key)
-    return facts
+    newest = versions[-1] if versions else None
+    return {
+        "name": key,
+        "versions": len(versions),
+        "kind": newest.kty if newest else "",
+        "bits": newest.bits if newest else 0,
+        "enabled": bool(newest and newest.enabled),
+        "expires": newest.exp if newest else None,
+        "in_second": await state_in_second(ctx.cloud, pair, key),
+    }
 
 
 async def _describe_new_key(
     ctx: StepContext, pair: tuple[Vault, Vault], key: str
-) -> dict[str, Any] | None:
+) -> NewKeyName | None:
     """Return which vaults have a key with the new name, and which runs created it.
 
     The result is None if the plan has no new key.
