@@ -154,7 +154,7 @@ def describe_blob(fact: DeliveredBlob) -> Iterator[str]:
     if not fact:
         yield "No restore blob (the encrypted security domain) has been delivered."
         return
-    origin = fact["made"]
+    origin = fact.get("made", {})
     if shares := origin.get("custodians"):
         signed = join_names(origin.get("signed") or ["no custodian"])
         count = format_count(len(shares), "share")
