@@ -489,6 +489,8 @@ def _undelete_option(lost: LostHsm) -> RecoveryOption:
     """Return the option to undelete the HSM. Unless it is soft-deleted, `why_not` is set."""
     if lost.why_unknown:
         why_not = lost.why_unknown
+    elif isinstance(lost.listed, RecordedHsm):
+        why_not = "its region doesn't respond"
     elif lost.listed is not None:
         why_not = "it is not deleted"
     elif lost.deleted is None:

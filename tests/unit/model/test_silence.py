@@ -1,0 +1,89 @@
+"""A region that leaves reads without a response is waited for once, and only that region."""
+
+from __future__ import annotations
+
+import pytest
+
+from drengine.model.silence import (
+    FIRST_SECONDS,
+    RUNNING_MEMORY_SECONDS,
+    SHORT_SECONDS,
+    ReadTarget,
+    Silence,
+)
+
+GROUP = "/subscriptions/s/resourcegroups/g/providers"
+SQL = f"{GROUP}/microsoft.sql/managedinstances"
+REGIONS = {f"{SQL}/west-{number}": "westeurope" for number in range(300)}
+REGIONS |= {f"{SQL}/north-{number}": "northeurope" for number in range(2)}
+
+
+def watching(**options: object) -> Silence:
+    silence = Silence(**options)  # type: ignore[arg-type]
+    silence.locate(REGIONS)
+    return silence
+
+
+def target(silence: Silence, path: str) -> ReadTarget:
+    read_target = silence.target_at_manager(path)
+    assert read_target is not None
+    return read_target
+
+
+def hang(silence: Silence, paths: list[str], now: float = 0.0) -> float:
+    """Let three tries of each read hang, one after the other; return the time at the end."""
+    for path in paths:
+        for _ in range(3):
+            seconds = silence.seconds_for(target(silence, path), now)
+            assert seconds is not None
+            if seconds:
+                silence.note_hang(target(silence, path), now, now + seconds)
+            now += seconds
+    return now
+
+
+def test_a_lost_region_takes_less_than_a_minute_however_many_resources_it_has():
+    paths = [
+        f"{SQL}/west-{number}/{part}" for number in range(300) for part in ("keys", "databases/a")
+    ]
+    paths += [
+        f"{GROUP}/Microsoft.Sql/locations/westeurope/instanceFailoverGroups",
+        f"{GROUP}/Microsoft.KeyVault/managedHSMs/prod",
+        f"{GROUP}/Microsoft.ManagedIdentity/userAssignedIdentities/backup",
+        f"{GROUP}/Microsoft.Storage/storageAccounts/backups",
+        "/subscriptions/s/providers/Microsoft.KeyVault/managedHSMs",
+    ]
+    assert hang(watching(), paths) == FIRST_SECONDS + 5 * SHORT_SECONDS < 60
+
+
+def test_one_lost_request_silences_nothing():
+    silence = watching()
+    silence.note_hang(target(silence, f"{SQL}/west-0"), 0, FIRST_SECONDS)
+    silence.note_hang(target(silence, f"{SQL}/west-1"), 0, FIRST_SECONDS)  # sent at the same time
+    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), FIRST_SECONDS) == SHORT_SECONDS
+
+
+@pytest.mark.parametrize("lost_region", ["", "northeurope"])
+def test_a_resource_that_hangs_silences_no_neighbor_in_a_region_that_responds(lost_region):
+    silence = watching(lost_region=lost_region)
+    silence.note_response(target(silence, f"{SQL}/north-0"))
+    now = hang(silence, [f"{SQL}/north-1"])
+    assert silence.seconds_for(target(silence, f"{SQL}/north-1"), now) == 0
+    assert silence.seconds_for(target(silence, f"{SQL}/north-0"), now) is None
+
+
+def test_a_run_waits_briefly_for_the_declared_region_and_tries_it_again_later():
+    silence = watching(is_running=True, lost_region="westeurope")
+    assert hang(silence, [f"{SQL}/west-0", f"{SQL}/west-1"]) == SHORT_SECONDS
+    later = SHORT_SECONDS + RUNNING_MEMORY_SECONDS + 1
+    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), later) == SHORT_SECONDS
+
+
+def test_a_run_waits_as_usual_for_a_new_hsm():
+    silence = watching(is_running=True, lost_region="westeurope")
+    assert silence.target_at_host("new.managedhsm.azure.net") is None
+
+
+def test_the_roles_of_a_resource_say_nothing_about_its_region():
+    path = f"{SQL}/west-0/providers/Microsoft.Authorization/permissions"
+    assert watching().target_at_manager(path) is None
