@@ -99,6 +99,12 @@ class Description:
                 if step.child:
                     yield from ((step, *path) for path in step.child.paths())
 
+    def people_in(self, phase: DescribedPhase) -> list[str]:
+        """Return who is needed in a phase, including its child runbooks; each once."""
+        step_ids = {step.id for step in phase.steps}
+        needed = [path[-1].who for path in self.paths() if path[0].id in step_ids]
+        return list(dict.fromkeys(name for who in needed if who for name in who.split(", ")))
+
 
 def describe(
     runbook: Runbook, load: Callable[[str], Runbook], catalogue: Catalogue, rules: Mapping[str, str]

@@ -39,6 +39,7 @@ from drengine.app.status.planned import PlannedStep
 from drengine.app.status.result import RunResult
 from drengine.app.status.view import RunView, step_name
 from drengine.app.status.waits import RunWait, waits_of
+from drengine.evidence.report.appearance import Tone
 from drengine.evidence.text import hsm_names, split_task
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId
@@ -121,6 +122,16 @@ class Clocks(NamedTuple):
     rto_ms: int | None
     recovery_ms: int | None
     heal: Heal | None
+
+    def used_ms(self, now_ms: int) -> int:
+        """Return the recovery time if it is known, or else how long the run has taken."""
+        if self.recovery_ms is not None:
+            return self.recovery_ms
+        return (self.to_ms or now_ms) - self.from_ms
+
+    def is_late(self, now_ms: int) -> bool:
+        """Return whether the recovery time objective is missed."""
+        return bool(self.rto_ms and self.used_ms(now_ms) > self.rto_ms)
 
 
 class PageCommand(NamedTuple):
@@ -267,6 +278,13 @@ class Evidence(NamedTuple):
     records: int
     head: str
     copies_to: str
+
+    @property
+    def tone(self) -> Tone:
+        """The verdict's colour."""
+        if self.is_open:
+            return Tone.CARE
+        return Tone.GOOD if self.is_good else Tone.BAD
 
 
 PageParts = dict[str, object]

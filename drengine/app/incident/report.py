@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import Final
 
 from drengine.app.evidence.report import actions_document
 from drengine.app.home import BUNDLES, Home
-from drengine.app.incident.index import Incident, IncidentResult, IncidentState, Index
+from drengine.app.incident.index import Incident, IncidentState, Index
+from drengine.app.incident.page import IncidentPage
 from drengine.app.incident.summary import all_tasks, summarize
 from drengine.app.incident.task_list import open_task_list
 from drengine.app.reporter import Reporter
@@ -24,7 +24,6 @@ from drengine.app.runs.options import KitAccess
 from drengine.app.status.checklist import Task
 from drengine.app.status.keys_back import keys_back_at
 from drengine.app.status.notices import lost_listener_lines
-from drengine.app.status.protection import Protection
 from drengine.app.status.result import stop_reason_of
 from drengine.app.store import LATEST, find_run
 from drengine.engine.core.commands import StopReason
@@ -43,15 +42,14 @@ from drengine.evidence.bundle.layout import (
 from drengine.evidence.bundle.previous import read_earlier
 from drengine.evidence.bundle.verify_bundle import is_bundle
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
-from drengine.evidence.report.charts import Chart, incident_chart
-from drengine.evidence.report.outcome import IncidentLosses, incident_losses, recovered_sentence
+from drengine.evidence.report.charts import incident_chart
+from drengine.evidence.report.outcome import incident_losses, recovered_sentence
 from drengine.evidence.report.render import render_executive
 from drengine.evidence.text import STORED_INSTRUCTIONS, instructions_file
 from drengine.files import UNFINISHED, read_bounded, replace_file
 from drengine.journal.locks import waiting_lock
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import sha256_hex
-from drengine.model.facts import EvidenceFacts
 from drengine.model.ids import RunId
 from drengine.model.runbook import RunClass
 from drengine.shell import command
@@ -61,46 +59,6 @@ _CONTINUES_BY_ITSELF: Final = (None, StopReason.WAITING, StopReason.NEEDS)
 
 _UNSEALED: Final = "unsealed"
 _DRAFTS: Final = f"{UNFINISHED}evidence"
-
-
-@dataclass(frozen=True, slots=True)
-class IncidentPage:
-    """What the report of an incident shows. `templates/report/incident.html.j2` has the words.
-
-    Attributes:
-        runs: the recovery first.
-        evidence: a run can have several sealed bundles.
-        damaged: the folders of the bundles whose files are not those that were sealed.
-        earlier_tasks: the open tasks of earlier incidents, except those in `tasks`.
-        keys_back_after_ms: from the loss; None if no step has given databases their key.
-        milestones: time, kind and name of each event that the timeline marks.
-        recovery_result: the sentence that says how the recovery ended, once it has.
-        operators: each run that was read from the kit -> who has it on their machine.
-        waits: whom an incident that is still open waits for.
-        is_stopped: the recovery doesn't continue until an operator acts.
-        files: the instructions that are in the folder.
-        unknown: what couldn't be read, so that the page may be incomplete.
-    """
-
-    result: IncidentResult
-    protection: Protection | None
-    runs: Sequence[EvidenceFacts]
-    evidence: Sequence[RunEvidence]
-    damaged: Sequence[str]
-    keys_back_after_ms: int | None
-    milestones: Sequence[tuple[int, str, str]]
-    chart: Chart
-    losses: IncidentLosses
-    recovery_result: str
-    operators: Mapping[str, str]
-    listeners: Sequence[str]
-    tasks: Sequence[Task]
-    earlier_tasks: Sequence[Task]
-    waits: Sequence[str]
-    is_stopped: bool
-    files: Sequence[str]
-    unknown: Sequence[str]
-    written_ms: int
 
 
 def report_incident(

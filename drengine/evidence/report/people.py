@@ -51,6 +51,15 @@ class Participation:
     is_decision: bool = False
     operator_unverified: bool = False
 
+    @property
+    def independence(self) -> str:
+        """Whether the person is independent of the initiator; empty if that doesn't matter."""
+        if self.is_other is not None:
+            return "yes" if self.is_other else "no"
+        if self.operator_unverified:
+            return "not shown: no admitted operator’s key was used for all or part of the run"  # noqa: RUF001
+        return "not known: no register tells whose accounts they are" if self.is_decision else ""
+
 
 def people_of(facts: EvidenceFacts) -> tuple[Participation, ...]:
     """Return who had a part in a run, in the order of time; ceremonies come last."""

@@ -281,6 +281,15 @@ class Day:
     todo: int | None = None
     stops: bool = False
 
+    @property
+    def css_class(self) -> str:
+        """The look of the day's bar; empty for a day with nothing to do."""
+        if self.todo is None:
+            return "none"
+        if self.stops:
+            return "bad"
+        return "care" if self.todo else ""
+
 
 @dataclass(frozen=True, slots=True)
 class HsmReadiness:
@@ -424,6 +433,13 @@ class HsmReadiness:
         if self.todo:
             return "ready, with things to do"
         return f"ready for a recovery{self._reservation}"
+
+    @property
+    def css_class(self) -> str:
+        """The look of the page's heading; empty if there is nothing to do."""
+        if not self.todo:
+            return ""
+        return "bad" if self.todo[0].stops else "care"
 
     def days(self, now_ms: int, most: int = 90) -> list[Day]:
         """Return a summary for each of the last `most` days since the first check, oldest first.

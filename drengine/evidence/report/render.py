@@ -22,6 +22,7 @@ from drengine.evidence import text as words
 from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.facts.missed_objectives import missed_objectives_of
+from drengine.evidence.report import appearance
 from drengine.evidence.report.charts import (
     LABELS,
     ROW,
@@ -178,6 +179,7 @@ def _render(
     page = _environment(is_html=not template.endswith(".md.j2")).get_template(template)
     return page.render(
         facts=facts,
+        appearance=appearance.appearance_of(facts, protection),
         hsm=words.hsm_names(facts.inputs),
         chart=chart_of(facts),
         numbers=numbers_of(facts, build_name()),
@@ -243,6 +245,14 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         split_task=words.split_task,
         instructions_file=words.instructions_file,
         qualify_verdict=qualify_verdict,
+        gauge=appearance.gauge_of,
+        shown_findings=appearance.shown_findings,
+        describe_ceremony=appearance.describe_ceremony,
+        source_to_target=appearance.source_to_target,
+    )
+    environment.tests.update(
+        talked_through=appearance.is_talked_through,
+        finished_without_a_step=appearance.has_skipped_failure,
     )
     environment.globals.update(
         most_rows=_MOST_ROWS, most_runs=_MOST_RUNS, clock_limit=CLOCK_LIMIT_MS

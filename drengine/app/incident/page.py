@@ -1,0 +1,153 @@
+"""Decide what the report of an incident says. `templates/report/incident.html.j2` lays it out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from drengine.app.incident.index import IncidentResult, IncidentState
+from drengine.app.status.checklist import Task
+from drengine.app.status.protection import Protection
+from drengine.evidence.bundle.incident import RunEvidence
+from drengine.evidence.report.appearance import Tone
+from drengine.evidence.report.charts import Chart
+from drengine.evidence.report.outcome import IncidentLosses
+from drengine.model.facts import EvidenceFacts
+from drengine.model.outcome import Verdict, qualify_verdict
+
+_TONES: Final[Mapping[IncidentState, Tone]] = {
+    IncidentState.PROTECTED: Tone.GOOD,
+    IncidentState.RECOVERED: Tone.CARE,
+    IncidentState.RECOVERING: Tone.CALM,
+    IncidentState.SUPERSEDED: Tone.CALM,
+    IncidentState.NOT_RECOVERED: Tone.BAD,
+    IncidentState.CANCELLED: Tone.BAD,
+    IncidentState.UNKNOWN: Tone.BAD,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentPage:
+    """What the report of an incident shows.
+
+    Attributes:
+        runs: the recovery first.
+        evidence: a run can have several sealed bundles.
+        damaged: the folders of the bundles whose files are not those that were sealed.
+        earlier_tasks: the open tasks of earlier incidents, except those in `tasks`.
+        keys_back_after_ms: from the loss; None if no step has given databases their key.
+        milestones: time, kind and name of each event that the timeline marks.
+        recovery_result: the sentence that says how the recovery ended, once it has.
+        operators: each run that was read from the kit -> who has it on their machine.
+        waits: whom an incident that is still open waits for.
+        is_stopped: the recovery doesn't continue until an operator acts.
+        files: the instructions that are in the folder.
+        unknown: what couldn't be read, so that the page may be incomplete.
+    """
+
+    result: IncidentResult
+    protection: Protection | None
+    runs: Sequence[EvidenceFacts]
+    evidence: Sequence[RunEvidence]
+    damaged: Sequence[str]
+    keys_back_after_ms: int | None
+    milestones: Sequence[tuple[int, str, str]]
+    chart: Chart
+    losses: IncidentLosses
+    recovery_result: str
+    operators: Mapping[str, str]
+    listeners: Sequence[str]
+    tasks: Sequence[Task]
+    earlier_tasks: Sequence[Task]
+    waits: Sequence[str]
+    is_stopped: bool
+    files: Sequence[str]
+    unknown: Sequence[str]
+    written_ms: int
+
+    @property
+    def is_hsm_only(self) -> bool:
+        """Whether the HSM is recovered, but no consumer has its key."""
+        state = self.result.state
+        return qualify_verdict(state, self.result.key_count) != state
+
+    @property
+    def tone(self) -> Tone:
+        """The result's colour. It is green only if nothing is lost, late or left to do."""
+        state = self.result.state
+        if state is IncidentState.RECOVERING and self.is_stopped:
+            return Tone.BAD
+        if state is IncidentState.PROTECTED and self._has_reservations:
+            return Tone.CARE
+        return _TONES[state]
+
+    @property
+    def _has_reservations(self) -> bool:
+        comparison = self.protection.found if self.protection else None
+        return bool(
+            self.losses.lasting
+            or (comparison and comparison.accepted)
+            or any(not task.is_done for task in self.tasks)
+            or self.runs[0].verdict != Verdict.RECOVERED
+        )
+
+    @property
+    def headline(self) -> str:
+        """The result in one line."""
+        if self.is_hsm_only:
+            return "Only the HSM is recovered: no consumer has its key"
+        protected, recovered = "Recovered and protected again", "Recovered"
+        if self.losses.lasting:
+            protected, recovered = f"{protected}, with losses", f"{recovered} with losses"
+        progress = "has stopped" if self.is_stopped else "is in progress"
+        status = self.runs[0].status
+        ending = status if status in ("cancelled", "rolled back") else "abandoned"
+        return {
+            IncidentState.PROTECTED: protected,
+            IncidentState.RECOVERED: f"{recovered}, but not protected again yet",
+            IncidentState.RECOVERING: f"Not recovered yet: the recovery {progress}",
+            IncidentState.NOT_RECOVERED: "Not recovered",
+            IncidentState.CANCELLED: f"Not recovered: the recovery was {ending}",
+            IncidentState.SUPERSEDED: "Superseded by a later recovery of the same HSM",
+            IncidentState.UNKNOWN: "The result is unknown: some of its journals can’t be read",  # noqa: RUF001
+        }[self.result.state]
+
+    @property
+    def service_ms(self) -> int | None:
+        """How long it took until service was restored; None if that wasn't measured."""
+        return None if self.is_hsm_only else self.runs[0].rto.actual_ms
+
+    @property
+    def unmeasured_service(self) -> str:
+        """What is shown instead of `service_ms` if that is None."""
+        if self.is_hsm_only or self.result.state is IncidentState.RECOVERING:
+            return "Not yet"
+        if self.result.state is IncidentState.NOT_RECOVERED:
+            return "Not confirmed"
+        return "Not measured"
+
+    @property
+    def shown_waits(self) -> list[str]:
+        """Whom the incident waits for, including the operator of a recovery that has stopped."""
+        if self.is_stopped and not self.waits:
+            return ["Waiting for an operator to continue: drengine recover"]
+        return list(self.waits)
+
+    @property
+    def uncounted_consumers(self) -> Sequence[str]:
+        """The consumers that were stopped during the recovery, and that no run has counted."""
+        users, count = self.runs[0].users, self.result.key_count
+        if not (count and users and users.key_count):
+            return ()
+        # If the total has changed, a follow-up run has counted them.
+        return users.stopped if users.key_count.total == count.total else ()
+
+    @property
+    def break_glass_runs(self) -> list[str]:
+        """The ids of the runs in which one person approved alone."""
+        return [
+            run.run
+            for run in self.runs
+            if any(decision.break_glass for gate in run.gates for decision in gate.decisions)
+        ]

@@ -1,0 +1,247 @@
+"""Decide what the pages of a run's report show, and in which colour. The templates lay it out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from drengine.evidence.facts.corrective_actions import RecoveryAftermath
+from drengine.evidence.facts.deviations import UNVERIFIED_OPERATOR
+from drengine.evidence.report.outcome import count_databases
+from drengine.evidence.report.results import consumers_of, recovers
+from drengine.evidence.report.summary import happenings_of, irreversible_requests
+from drengine.model.facts import (
+    DeliveryFacts,
+    EvidenceFacts,
+    FindingFacts,
+    ObjectiveFacts,
+    RunFacts,
+    StepFacts,
+)
+from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
+from drengine.model.runbook import RunClass
+
+
+class Tone(StrEnum):
+    """A colour of `look.css`: green, amber, blue or red."""
+
+    GOOD = "good"
+    CARE = "care"
+    CALM = "calm"
+    BAD = "bad"
+
+
+_TONES: Final[Mapping[Verdict, Tone]] = {
+    Verdict.RECOVERED: Tone.GOOD,
+    Verdict.FINISHED: Tone.GOOD,
+    Verdict.OBJECTIVE_MISSED: Tone.CARE,
+    Verdict.FINISHED_LATE: Tone.CARE,
+    Verdict.NOT_FINISHED: Tone.CALM,
+    Verdict.NOT_RECOVERED: Tone.BAD,
+    Verdict.NOT_DONE: Tone.BAD,
+}
+_GAUGE_WIDTH: Final = 300
+_ROOM_AFTER_TARGET: Final = 1.12
+"""A gauge is this much longer than its target, so that the target's mark isn't at the edge."""
+
+_NOTHING_PROVED: Final = "—"
+
+
+class Count(NamedTuple):
+    """A figure under the verdict, such as "6 of 6" with "key versions present"."""
+
+    figure: str
+    label: str
+
+
+class Gauge(NamedTuple):
+    """The bar that compares a measurement with its objective, in the units of its drawing."""
+
+    length: float
+    target_x: float
+    tone: Tone
+
+
+@dataclass(frozen=True, slots=True)
+class Appearance:
+    """What the head of a report shows.
+
+    Attributes:
+        meaning: the banner's sentence on what kind of run this was.
+        reasons: why the run has its verdict; empty if the summary says that already.
+        brief_reasons: those for the page for managers.
+        is_initiator_unverified: the run was begun without an admitted operator's key.
+    """
+
+    tone: Tone
+    headline: str
+    meaning: str
+    reasons: tuple[str, ...]
+    brief_reasons: tuple[str, ...]
+    counts: tuple[Count, ...]
+    is_initiator_unverified: bool
+
+
+def appearance_of(facts: EvidenceFacts, protection: RecoveryAftermath) -> Appearance:
+    """Return the head of a run's report; `protection` is the estate's state when it is written."""
+    is_abandoned = facts.status in ("cancelled", "rolled back")
+    reasons = () if is_abandoned else tuple(facts.verdict_reasons)
+    # The page for managers lists the failed criteria further down.
+    has_failed = facts.verdict in (Verdict.NOT_RECOVERED, Verdict.NOT_DONE)
+    return Appearance(
+        tone=verdict_tone(facts.verdict, protection),
+        headline=_headline(facts, protection),
+        meaning=_meaning_of_class(facts),
+        reasons=reasons,
+        brief_reasons=() if has_failed else reasons,
+        counts=tuple(_counts(facts, protection)),
+        is_initiator_unverified=any(
+            deviation.kind == UNVERIFIED_OPERATOR and deviation.seq == 0
+            for deviation in facts.deviations
+        ),
+    )
+
+
+def verdict_tone(verdict: Verdict, protection: RecoveryAftermath) -> Tone:
+    """Return the verdict's colour. It is green only if nothing is lost or left unprotected."""
+    if protection.reservation:
+        return Tone.CARE
+    tone = _TONES[verdict]
+    is_unprotected = protection.state not in ("", "protected")
+    return Tone.CARE if tone is Tone.GOOD and is_unprotected else tone
+
+
+def _headline(facts: EvidenceFacts, protection: RecoveryAftermath) -> str:
+    verdict = qualify_verdict(facts.verdict, facts.users.key_count if facts.users else None)
+    headline = verdict[0].upper() + verdict[1:]
+    if protection.reservation:
+        headline += f", {protection.reservation}"
+    if protection.state:
+        headline += f"; {protection.state}"
+    return f"{headline} (in a lab)" if facts.is_lab else headline
+
+
+def _meaning_of_class(facts: EvidenceFacts) -> str:
+    if facts.run_class == RunClass.INCIDENT:
+        return _meaning_of_incident(facts)
+    if facts.run_class == RunClass.DRILL:
+        return "An exercise. No disaster had happened."
+    if facts.run_class == RunClass.ROUTINE:
+        return "A daily check or a standby refresh."
+    if facts.sends:
+        return "Planned as a tabletop. Requests were really sent."
+    return "A walk through the runbook by people. Nothing was recovered."
+
+
+def _meaning_of_incident(facts: EvidenceFacts) -> str:
+    if not recovers(facts):
+        changed = "a lab" if facts.is_lab else "real systems"
+        return f"Changes to {changed}, with the approvals that an incident requires."
+    if facts.is_lab:
+        return "The HSM was lost in a lab, not in Azure. The procedure is that of a real incident."
+    if not facts.incident:
+        return "Changes to real systems. The runbook asks for no loss."
+    return "A real recovery of a real loss."
+
+
+def _counts(facts: EvidenceFacts, protection: RecoveryAftermath) -> Iterator[Count]:
+    """Yield the figures of a run. What its criteria require is shown even if none was proved."""
+    required = {criterion.id for criterion in facts.criteria if criterion.holds != Holds.NOT_ASKED}
+    consumers = consumers_of(facts)
+    if consumers and not protection.key_count:
+        switched = sum(consumer.is_switched for consumer in consumers)
+        yield Count(f"{switched} of {len(consumers)}", "consumers switched")
+    if facts.databases or "D1" in required:
+        yield _database_count(facts, protection)
+    if facts.keys:
+        present = sum(key.status == "present" for key in facts.keys)
+        total = len(facts.keys) + len(facts.keys_gone)
+        yield Count(f"{present} of {total}", "key versions present")
+    elif "K2" in required:
+        yield Count(_NOTHING_PROVED, "key versions present: none proved")
+    if facts.roles:
+        present = facts.roles.expected - len(facts.roles.missing)
+        total = facts.roles.expected + len(facts.roles.gone)
+        yield Count(f"{present} of {total}", "role assignments")
+    elif "R1" in required:
+        yield Count(_NOTHING_PROVED, "role assignments: none proved")
+    irreversible = irreversible_requests(facts)
+    requests = "request" if irreversible == 1 else "requests"
+    yield Count(str(irreversible), f"{requests} sent that cannot be undone")
+    deviations = len(happenings_of(facts))
+    label = "deviation" if deviations == 1 else "deviations"
+    yield Count(str(deviations), f"{label}, listed below" if deviations else label)
+
+
+def _database_count(facts: EvidenceFacts, protection: RecoveryAftermath) -> Count:
+    count = count_databases(facts)
+    remarks = count.remarks
+    if count.to_reseed and protection.state == "protected":
+        remarks = count._replace(to_reseed=0).remarks
+        remarks += " when this run ended; secondaries reseeded since"
+    label = "managed instance databases Online"
+    if not facts.databases:
+        return Count(_NOTHING_PROVED, f"{label}: none proved{remarks}")
+    return Count(f"{count.online} of {count.total}", f"{label}{remarks}")
+
+
+def gauge_of(objective: ObjectiveFacts) -> Gauge | None:
+    """Return the bar of an objective; None unless it has a target and a measurement."""
+    target_ms, actual_ms = objective.target_ms, objective.actual_ms
+    if not target_ms or actual_ms is None or actual_ms < 0:
+        return None
+    if actual_ms > target_ms:
+        tone = Tone.BAD
+    elif objective.reached is Reached.NOT_YET:
+        tone = Tone.CARE
+    else:
+        tone = Tone.GOOD
+    longest_ms = max(target_ms * _ROOM_AFTER_TARGET, actual_ms)
+    length = actual_ms / longest_ms * _GAUGE_WIDTH
+    target_x = target_ms / longest_ms * _GAUGE_WIDTH - 1
+    return Gauge(round(length, 1), round(target_x, 1), tone)
+
+
+def is_talked_through(step: StepFacts) -> bool:
+    """Return whether people only talked through a step, in a tabletop exercise."""
+    return any(finding.rule == "tabletop" for finding in step.findings)
+
+
+def has_skipped_failure(run: RunFacts) -> bool:
+    """Return whether a run has finished without a step that failed."""
+    has_skipped = any(step.failures and step.status == "skipped" for step in run.steps)
+    return run.status == "finished" and has_skipped
+
+
+def shown_findings(step: StepFacts, facts: EvidenceFacts) -> list[FindingFacts]:
+    """Return the findings under a step. Warnings and those of gates have sections of their own."""
+    if facts.run_class == RunClass.TABLETOP:
+        return list(step.findings)
+    return [
+        finding
+        for finding in step.findings
+        if finding.stage not in ("gate", "delivery") and finding.severity != "warn"
+    ]
+
+
+def describe_ceremony(delivery: DeliveryFacts, facts: EvidenceFacts) -> str:
+    """Return in a few words whether the custodians' keys stayed apart; empty if unknown."""
+    if delivery.ceremony == "combine":
+        return "all keys on one machine"
+    if delivery.ceremony != "contribute":
+        return ""
+    ceremonies = facts.custody.ceremonies if facts.custody else ()
+    if any(ceremony.apart is False for ceremony in ceremonies):
+        return "custodians used one machine"
+    return "by contributions"
+
+
+def source_to_target(facts: EvidenceFacts) -> str:
+    """Return the words between the names of a run's source HSM and its target HSM."""
+    if not recovers(facts):
+        return " and "
+    if facts.verdict in (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED):
+        return ", recovered as "
+    return ", to be recovered as "
