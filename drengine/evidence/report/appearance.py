@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -56,6 +56,14 @@ class Count(NamedTuple):
     label: str
 
 
+class OpenList(NamedTuple):
+    """Consumers, failover groups or scopes that a run has left open, under a title."""
+
+    id: str
+    title: str
+    names: Sequence[object]
+
+
 class Gauge(NamedTuple):
     """The bar that compares a measurement with its objective, in the units of its drawing."""
 
@@ -81,6 +89,7 @@ class Appearance:
     reasons: tuple[str, ...]
     brief_reasons: tuple[str, ...]
     counts: tuple[Count, ...]
+    open_lists: tuple[OpenList, ...]
     is_initiator_unverified: bool
 
 
@@ -97,6 +106,7 @@ def appearance_of(facts: EvidenceFacts, protection: RecoveryAftermath) -> Appear
         reasons=reasons,
         brief_reasons=() if has_failed else reasons,
         counts=tuple(_counts(facts, protection)),
+        open_lists=_open_lists(facts),
         is_initiator_unverified=any(
             deviation.kind == UNVERIFIED_OPERATOR and deviation.seq == 0
             for deviation in facts.deviations
@@ -185,6 +195,18 @@ def _database_count(facts: EvidenceFacts, protection: RecoveryAftermath) -> Coun
     if not facts.databases:
         return Count(_NOTHING_PROVED, f"{label}: none proved{remarks}")
     return Count(f"{count.online} of {count.total}", f"{label}{remarks}")
+
+
+def _open_lists(facts: EvidenceFacts) -> tuple[OpenList, ...]:
+    users = facts.users
+    if not users:
+        return ()
+    lists = (
+        OpenList("without-key", "Without their key, or not known to have it", users.without_key),
+        OpenList("without-primary", "Failover groups without a writable primary", users.without_primary),
+        OpenList("gaps", "Unchecked scopes", users.gaps_with_remedies),
+    )
+    return tuple(open_list for open_list in lists if open_list.names)
 
 
 def gauge_of(objective: ObjectiveFacts) -> Gauge | None:

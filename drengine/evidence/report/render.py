@@ -174,6 +174,7 @@ def _render(
     protection = protection_state(facts, follow_up.since)
     missed = {objective.name: objective for objective in missed_objectives_of(facts)}
     tasks = sorted(work_of(facts), key=lambda task: task[0] in protection.closed)
+    summary = summary_marked_as_past(summary_of(facts), facts, follow_up.since)
     excluded = left_out(facts)
     break_glass = sum(decision.break_glass for gate in facts.gates for decision in gate.decisions)
     page = _environment(is_html=not template.endswith(".md.j2")).get_template(template)
@@ -197,7 +198,8 @@ def _render(
         key_rows=key_rows(facts),
         state_rows=database_rows(facts),
         state_groups=database_groups(facts),
-        summary=summary_marked_as_past(summary_of(facts), facts, follow_up.since),
+        summary=summary,
+        news=_news(facts, protection.lines, summary),
         reservation=protection.reservation,
         protection=protection,
         database_count=count_databases(facts),
@@ -217,6 +219,14 @@ def _render(
         titles=titles_of(facts),
         glass=break_glass,
     )
+
+
+def _news(facts: EvidenceFacts, protection_lines: Sequence[str], summary: str) -> str:
+    """Return what the state of protection adds to a run's summary, without commands."""
+    # The first line is the recovery's result, which its own summary already has.
+    lines = protection_lines if facts.protection else protection_lines[1:]
+    news = " ".join(_without_command(line) for line in lines if line not in summary)
+    return news.replace(" See drengine actions list", "")
 
 
 # Every value is escaped, and characters that hide or reorder text are written out. A name that
