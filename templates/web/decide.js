@@ -3,7 +3,8 @@
 (() => {
   const form = document.querySelector("form[data-challenge], form[data-name]");
   if (!form) return;
-  const bytes = (text) => Uint8Array.from(atob(text.replace(/-/g, "+").replace(/_/g, "/")), (each) => each.charCodeAt(0));
+  const bytes = (text) =>
+    Uint8Array.from(atob(text.replace(/-/g, "+").replace(/_/g, "/")), (each) => each.charCodeAt(0));
   const text = (buffer) => btoa(String.fromCharCode(...new Uint8Array(buffer)));
   const url = (buffer) => text(buffer).replace(/\+/g, "-").replace(/\//g, "_").replace(/=+$/, "");
   const [host, random] = [location.hostname, () => crypto.getRandomValues(new Uint8Array(32))];
@@ -13,7 +14,12 @@
     const publicKey = { challenge: bytes(challenge), rpId: host, allowCredentials, userVerification: "required" };
     const { rawId, response } = await navigator.credentials.get({ publicKey });
     const { authenticatorData, clientDataJSON, signature } = response;
-    return { credential: url(rawId), authenticatorData: text(authenticatorData), clientDataJSON: text(clientDataJSON), signature: text(signature) };
+    return {
+      credential: url(rawId),
+      authenticatorData: text(authenticatorData),
+      clientDataJSON: text(clientDataJSON),
+      signature: text(signature),
+    };
   };
 
   const make = async ({ name }) => {

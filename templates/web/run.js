@@ -76,7 +76,9 @@
 
   const arrange = (place, parts) => {
     for (const old of [...place.children]) if (!parts.includes(old)) old.remove();
-    parts.forEach((part, index) => { if (place.children[index] !== part) place.insertBefore(part, place.children[index] ?? null); });
+    parts.forEach((part, index) => {
+      if (place.children[index] !== part) place.insertBefore(part, place.children[index] ?? null);
+    });
   };
 
   const show = (news) => {

@@ -203,7 +203,9 @@ def _open_lists(facts: EvidenceFacts) -> tuple[OpenList, ...]:
         return ()
     lists = (
         OpenList("without-key", "Without their key, or not known to have it", users.without_key),
-        OpenList("without-primary", "Failover groups without a writable primary", users.without_primary),
+        OpenList(
+            "without-primary", "Failover groups without a writable primary", users.without_primary
+        ),
         OpenList("gaps", "Unchecked scopes", users.gaps_with_remedies),
     )
     return tuple(open_list for open_list in lists if open_list.names)
