@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from support.gated_run import Person
+from support.markup import unwrapped
 
 from drengine.app.library import find_document
 from drengine.app.status import card
@@ -79,7 +80,7 @@ def test_it_names_the_people_of_the_run(planned, page):
     run, _ = planned(approvers="a" * 64)
     people = [Person("ada", "incident-commander").entry.to_json()]
     run.store.put_document(run.run, "approvers", {"people": people})
-    assert "<td>incident commander</td><td>ada</td>" in page(run.run)
+    assert "<td>incident commander</td><td>ada</td>" in unwrapped(page(run.run))
 
 
 def test_it_says_how_another_computer_continues(planned, page):

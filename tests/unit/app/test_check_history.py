@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from support.gated_run import NOW
 from support.kits import CONFIG, Site, first_content, signer, with_person
+from support.markup import unwrapped
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
@@ -402,7 +403,7 @@ def test_the_plan_says_at_each_objective_which_loss_misses_it(site):
     rebuild = LossForecast("purged", "open", REBUILD, keys_back_ms=53 * 60_000, auto_heal_met=False)
     undelete = LossForecast("deleted", "open", UNDELETE, keys_back_ms=60_000, auto_heal_met=True)
     page = replace(recovery_plan(site), forecast=Forecast(HSM, NOW, "", (undelete, rebuild))).html()
-    objectives, _, window = page.partition("<h2>3.")[0].partition("<th>Auto-heal window")
+    objectives, _, window = unwrapped(page).partition("<h2>3.")[0].partition("<th>Auto-heal window")
     assert "this is missed after a purge (about 53 min).</span>" in window
     assert "this is missed" not in objectives
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from support.markup import unwrapped
 
 from drengine.evidence.report.charts import heal_window
 from drengine.evidence.report.render import render_html
@@ -60,7 +61,9 @@ def test_the_first_approval_declares_the_incident_until_somebody_names_the_time(
     assert {each.named_by for each in found.times} == {"operator:dana"}
     assert not [each for each in found.deviations if each.kind == "note"]
     page = render_html(found)
-    assert '<dt>Declared</dt><dd><span class="nowrap">2026-11-22 09:20:00Z</span>' in page
+    assert '<dt>Declared</dt><dd><span class="nowrap">2026-11-22 09:20:00Z</span>' in unwrapped(
+        page
+    )
 
 
 def test_the_auto_heal_window_is_drawn_from_when_sql_lost_the_key(tell, story, facts):
@@ -79,4 +82,4 @@ def test_the_report_says_who_set_the_objectives(tell, store, facts):
     plan = tell.make_plan()
     story = tell.Story(store, replace(plan, summary={**plan.summary, "objectives_by": "the board"}))
     page = render_html(facts(tell.recover(story)))
-    assert "RTO 4h, RPO 1d; set by the board" in page
+    assert "RTO 4h, RPO 1d; set by the board" in unwrapped(page)

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.markup import unwrapped
 
 from drengine.app.library import Library, catalogue, find_shipped
 from drengine.evidence.controls.predicates import PREDICATES
@@ -165,7 +166,7 @@ def test_work_that_was_ticked_off_is_marked_and_comes_last(found):
     note = NoteFacts(found.run, 1, 0, 0, 0, "operator:ada", done_text("lock it", "so"), "", 0, "")
     run = replace(found, work_left=("lock it", "log it"), notes=(note,))
     assert "- log it\n- **Done**, says operator:ada (not signed), " in render_markdown(run)
-    assert "✓ done</span> says <b>ada</b>" in render_html(run)
+    assert "✓ done</span> says <b>ada</b>" in unwrapped(render_html(run))
 
 
 def test_a_delivery_that_a_passkey_signed_says_where(found):

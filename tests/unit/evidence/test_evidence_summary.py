@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from support.markup import unwrapped
 
 from drengine.evidence.report.charts import chart_of, database_groups, database_rows
 from drengine.evidence.report.outcome import reservation
@@ -355,13 +356,15 @@ def test_the_databases_of_an_instance_that_was_given_up_are_named_and_drawn_once
     down = DatabaseLook("sqlmi-old", "pay", partly.last, "Inaccessible")
     seen = replace(partly, database_looks=(*partly.database_looks, down))
     assert "still inaccessible when last seen: sqlmi-old/pay." in summary_of(seen)
-    assert "Inaccessible when last seen: <code>sqlmi-old/pay</code>." in render_html(seen)
+    assert "Inaccessible when last seen: <code>sqlmi-old/pay</code>." in unwrapped(
+        render_html(seen)
+    )
     labels = [row.label for row in database_groups(seen).rows if "sqlmi-old" in row.label]
     assert labels == ["sqlmi-old: pay"]
 
 
 def test_the_page_for_management_lists_deviations_and_tells_each_criterion_once(partly):
-    page = render_executive(partly)
+    page = unwrapped(render_executive(partly))
     assert f"High: run cancelled, the run of {partly.runs[1].item}: " in page
     assert page.count("every child run came to their end") == 1
     assert page.count("Age of the key backup (RPO)") == page.count("Recovery time (RTO)") == 1
