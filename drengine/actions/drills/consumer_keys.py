@@ -158,7 +158,8 @@ async def validation_findings(
             advice = advise_on_failure(code, ctx.source.host)
             findings.append(warn(CONSUMER_KEY, text, advice, **{STOPS: True, SUBJECT: subject}))
     for why, names in group_untested(validations).items():
-        findings.append(Finding(CONSUMER_KEY, Severity.INFO, describe_untested(names, why)))
+        advice = "Without this test, a blocked connection may go unnoticed for hours."
+        findings.append(Finding(CONSUMER_KEY, Severity.INFO, describe_untested(names, why), advice))
     return findings
 
 

@@ -221,8 +221,8 @@ class ProveDatabases(Action):
                 warn("databases", f"gone before the plan was made: {format_names(dropped_names)}"),
             )
 
-        # Test what the statuses don't show. Canary rows exist only in the lab, so only a drill reads
-        # them: an incident must end as it would in Azure.
+        # Test what the statuses don't show. Canary rows exist only in the lab, so only a drill
+        # reads them: an incident must end as it would in Azure.
         validations: dict[str, KeyValidation] = {}
         if sum(bool(row["problem"]) for row in rows) == len(dropped):
             validations = await _validate_unproved_paths(ctx, running, rows_by_member)
@@ -404,8 +404,9 @@ def _report_failed_validations(
 
 def _report_untested(validations: Mapping[str, KeyValidation]) -> Findings:
     """Name the instances whose validation gave no result. That doesn't block."""
+    advice = "Ask the database owner to connect to a database."
     return tuple(
-        Finding("databases", Severity.INFO, describe_untested(names, why))
+        Finding("databases", Severity.INFO, describe_untested(names, why), advice)
         for why, names in group_untested(validations).items()
     )
 
