@@ -56,12 +56,12 @@ class PlannedNetwork(TypedDict):
     id: str
     firewall: Firewall | None
     endpoints: list[EndpointEntry]
-    replaced: NotRequired[dict[str, str]]
+    replaced: dict[str, str]
     predecessors: NotRequired[dict[str, str]]
     without_address: NotRequired[dict[str, int]]
     deletes_predecessor: NotRequired[list[str]]
     left_out: list[LeftOutEndpoint]
-    left_to_people: NotRequired[str]
+    left_to_people: str
     has_public_path: NotRequired[bool]
     endpoints_first: bool
     first_endpoints: NotRequired[list[str]]
