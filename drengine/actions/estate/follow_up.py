@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import (
     DiscoverySpec,
@@ -42,6 +42,14 @@ from drengine.model.key_state import Cause, count_with_key
 from drengine.model.known_inputs import KnownValues, as_names, given_object
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 from drengine.model.run import WORK_LEFT, StepStatus
+from drengine.model.shapes.recovery import (
+    AcceptedItem,
+    ChangedKinds,
+    EarlierLoss,
+    FollowedRecovery,
+    PlannedChange,
+    PlannedChanges,
+)
 from drengine.runbook.suggest import did_you_mean
 from drengine.shell import command
 
@@ -51,13 +59,8 @@ _MAX_LISTED: Final = 200
 """The number of missing items that are listed; a journal record has no room for thousands."""
 
 
-async def discover_recovery(ctx: StepContext) -> dict[str, Any]:
+async def discover_recovery(ctx: StepContext) -> FollowedRecovery:
     """Read the recovery that this follow-up run continues.
-
-    Besides its id and incident time, the result has the `earlier` losses, the region that it
-    treated as lost, the tags that it removed on purpose, and the path of its security domain file.
-    `backup` is the folder that the previous follow-up run, or else the recovery, backed up to;
-    empty if none.
 
     Raises:
         InputError: the recovery was for another HSM, or its HSM is not listed as active now.
@@ -121,23 +124,15 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     return str(consumers.get("lost_region", source.all_regions[0]) or "")
 
 
-def _describe_loss(ctx: StepContext, recovery: str) -> dict[str, Any]:
+def _describe_loss(ctx: StepContext, recovery: str) -> EarlierLoss:
     """Return the name and the inventory of the HSM that was lost before a recovery."""
     inputs = ctx.past_run(recovery).state.first_record["inputs"]
     lost = inputs.get("source_hsm") or inputs["target_hsm"]
     return {"hsm": lost, "inventory": inputs.get("inventory")}
 
 
-async def discover_changes(ctx: StepContext) -> dict[str, Any]:
+async def discover_changes(ctx: StepContext) -> PlannedChanges:
     """Compare the estate with the inventory, and list what the run and what people will change.
-
-    Returns:
-        `by_run`: the changes that the run makes once a gate has approved them.
-        `by_people`: the missing items that it can't restore, each with the reason.
-        `accepted`: the missing items that the parameter `accept` allows to stay missing.
-        `kinds`: kind of resource -> whether `by_run` has a change of that kind.
-        `new`, if any: the ids that the changes connect to the HSM, and that no owner of the kit has
-            signed.
 
     Raises:
         InputError: `accept` has an id that no item has.
@@ -154,13 +149,13 @@ async def discover_changes(ctx: StepContext) -> dict[str, Any]:
         waived_ids, [*compared, *not_comparable, _whole_comparison_as_done()]
     )
 
-    by_run: list[dict[str, str]] = []
-    by_people: list[dict[str, str]] = []
+    by_run: list[PlannedChange] = []
+    by_people: list[PlannedChange] = []
     for name, kind in KINDS.items():
         for change in surveys[name].missing:
             if item_id(name, change) in waived_ids:
                 continue
-            planned = {
+            planned: PlannedChange = {
                 "kind": name,
                 "id": change.id,
                 "item": item_id(name, change),
@@ -183,18 +178,20 @@ async def discover_changes(ctx: StepContext) -> dict[str, Any]:
     unsigned_parties = ctx.signed.unsigned_parties(
         change for name in KINDS for change in surveys[name].missing
     )
-    return {
+    changes: PlannedChanges = {
         "by_run": by_run,
         "by_people": by_people,
         "accepted": accepted,
-        "kinds": kinds,
-        **unsigned_parties,
+        "kinds": cast("ChangedKinds", kinds),
     }
+    if unsigned_parties:
+        changes["new"] = unsigned_parties["new"]
+    return changes
 
 
 def _find_accepted_items(
     ids: set[str], compared: Sequence[tuple[str, Change]]
-) -> list[dict[str, str]]:
+) -> list[AcceptedItem]:
     """Describe the items that a person accepts as missing by their ids, if they are missing now.
 
     `compared` has pairs of a kind of resource and a change.
@@ -225,8 +222,8 @@ def _find_accepted_items(
 
 
 def _find_waiting_for_region(
-    planned: Sequence[dict[str, str]], compared: Sequence[tuple[str, Change]]
-) -> list[dict[str, str]]:
+    planned: Sequence[PlannedChange], compared: Sequence[tuple[str, Change]]
+) -> list[PlannedChange]:
     """Return the planned switches of consumers that need the second region first."""
     waiting = {
         item_id(kind, change)

@@ -48,6 +48,12 @@ from drengine.model.ids import part_of_id
 from drengine.model.key_properties import KeyProperties, KeyReplacement, is_unfit_for, properties_of
 from drengine.model.key_users import KeyUsers, gap_text, key_and_version
 from drengine.model.lineage import LINEAGE, Lineage, lineage_of
+from drengine.model.shapes.retiring import (
+    KeyLink,
+    PlannedRetirement,
+    RetiringOnStandby,
+    RetiringVersion,
+)
 from drengine.model.standby import StandbyState, recorded_standbys, standby_of, standbys_for
 from drengine.model.times import utc_seconds
 from drengine.text import decode_output
@@ -63,13 +69,8 @@ _PADDING: Final = ' \t",;'
 """What spreadsheets and sqlcmd put around a value."""
 
 
-async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
+async def discover_retiring(ctx: StepContext) -> PlannedRetirement:
     """Find the versions of a key to retire, and the instances that have them linked.
-
-    In the result, `whole` says whether the key itself is retired, and not only versions of it.
-    `rows` are the links to those versions, `linked` the names of their instances, and `instances`
-    the ids of all running instances that use the HSM. `standbys` describes the HSM's standbys.
-    For a compromised key, `replacement` compares its new version with the versions in use.
 
     Raises:
         InputError: the HSM has no such key, the key has no such version, or the plan would delete a
@@ -113,11 +114,11 @@ async def discover_retiring(ctx: StepContext) -> dict[str, Any]:
 
     newest_key = next(version for version in existing if version.version == newest)
     newest_properties = await read_properties(ctx, retiring, newest_key)
-    planned_versions = [
+    planned_versions: list[RetiringVersion] = [
         {"version": version.version, "enabled": version.enabled, "created": version.created}
         for version in chosen
     ]
-    plan: dict[str, Any] = {
+    plan: PlannedRetirement = {
         "hsm": hsm.name,
         "key": retiring.key,
         "whole": whole,
@@ -238,7 +239,7 @@ def _choose_versions(
     )
 
 
-def _linked_rows(retiring: RetiringVersions, users: KeyUsers) -> list[dict[str, str]]:
+def _linked_rows(retiring: RetiringVersions, users: KeyUsers) -> list[KeyLink]:
     """Return the key rows through which instances have the retiring versions linked."""
     return [
         {
@@ -287,19 +288,26 @@ async def _find_standbys(
 
 async def _discover_standbys(
     ctx: StepContext, retiring: RetiringVersions, standbys: Sequence[HsmResource]
-) -> list[dict[str, Any]]:
+) -> list[RetiringOnStandby]:
     """Describe each standby HSM and, for a compromised key, what is retired on it.
 
     `in_use` means that the standby isn't tagged as ready, as after a takeover. `versions` and their
     links (`rows`) are empty for such a standby, and unless the key is compromised (`replaced`).
     """
 
-    async def of_standby(hsm: HsmResource) -> dict[str, Any]:
+    async def of_standby(hsm: HsmResource) -> RetiringOnStandby:
         tags = standby_of(hsm)
         in_use = tags is None or tags.state != StandbyState.READY
-        standby = {"name": hsm.name, "resource_group": hsm.resource_group, "in_use": in_use}
+        standby: RetiringOnStandby = {
+            "name": hsm.name,
+            "resource_group": hsm.resource_group,
+            "in_use": in_use,
+            "versions": [],
+            "newest": "",
+            "rows": [],
+        }
         if in_use or not ctx.values.get("replaced"):
-            return {**standby, "versions": [], "newest": "", "rows": []}
+            return standby
         on_standby = await _find_same_material(
             ctx, retiring, NamedHsm(hsm.name, ctx.where.hsm_suffix)
         )

@@ -31,6 +31,7 @@ class GroupMember(TypedDict):
         principals: the object ids of its managed identities.
         role: `Primary`, `Secondary` or `Standalone`.
         keys: the names of its linked keys that are on the HSM.
+        protector: absent only in plans of the first release.
         unread: why it couldn't be read. Its databases, keys and protector are empty then.
     """
 
@@ -44,7 +45,7 @@ class GroupMember(TypedDict):
     role: str
     databases: list[PlannedDatabase]
     keys: list[str]
-    protector: PlannedProtector
+    protector: NotRequired[PlannedProtector]
     unread: NotRequired[str]
 
 

@@ -16,11 +16,12 @@ import pytest
 from drengine.actions.registry import (
     ACTIONS_GROUP,
     CATALOGUE,
+    DISCOVERIES_GROUP,
     FACTS_GROUP,
     RULES_GROUP,
     load_others,
 )
-from drengine.api import FactSpec
+from drengine.api import DiscoverySpec, FactSpec
 from drengine.cli.runbooks.explain import _print_action
 from drengine.errors import InputError
 
@@ -99,6 +100,7 @@ def test_its_own_tests_play_crashes_against_it(python):
         (("x.y", "json:dumps", ACTIONS_GROUP), "json:dumps is not an Action"),
         (("x.y", "drengine.actions.hsm.create:CREATE", ACTIONS_GROUP), "calls itself 'hsm.create'"),
         (("x-y", "json:__name__", FACTS_GROUP), "json:__name__ is no function"),
+        (("x.y", "json:dumps", DISCOVERIES_GROUP), "json:dumps is not a DiscoverySpec"),
         (("x-y", "json:dumps", RULES_GROUP), "json:dumps is not a Rule"),
         (("hsm.create", "drengine.actions.hsm.create:CREATE", ACTIONS_GROUP), "name is taken"),
     ],
@@ -110,6 +112,14 @@ def test_what_cannot_be_used_is_left_out_and_says_why(monkeypatch, point, why):
     others = load_others({"hsm.create"})
     assert why in others.unusable[name]
     assert (others.actions, others.rules, others.packages) == ({}, {}, {})
+
+
+def test_another_package_can_add_a_discovery(monkeypatch):
+    discovery = DiscoverySpec("our.pool", json.dumps)
+    monkeypatch.setattr(json, "POOL", discovery, raising=False)
+    found = EntryPoints([EntryPoint("our.pool", "json:POOL", DISCOVERIES_GROUP)])
+    monkeypatch.setattr("drengine.actions.registry.entry_points", lambda: found)
+    assert load_others(()).discoveries == {"our.pool": discovery}
 
 
 def test_a_plain_function_is_a_fact_that_needs_nothing(monkeypatch):
