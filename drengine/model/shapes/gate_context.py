@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypedDict
 
-from drengine.model.plan_summary import ComparedOption, GateEffect, PlannedMark
+from drengine.model.plan_summary import ComparedOption, GateEffect, PlannedMark, UnknownMember
 
 NATIONAL_GRAPH_HOSTS: Final = {
     "AzureUSGovernment": "graph.microsoft.us",
@@ -46,6 +46,7 @@ class GateContext(TypedDict, total=False):
         planned_as: the planner's object id, if workers with another principal drive the run.
         ways: the recovery options; only the first gate has them.
         unsigned: the values that no owner of the kit has signed.
+        unknown_members: what the runbooks read although it doesn't exist; only at the first gate.
         names: what drengine knows of the principals in the request.
         cloud: the name of the Azure cloud, if it is in `NATIONAL_GRAPH_HOSTS`.
     """
@@ -57,6 +58,7 @@ class GateContext(TypedDict, total=False):
     planned_as: str
     ways: list[ComparedOption]
     unsigned: list[PlannedMark]
+    unknown_members: list[UnknownMember]
     names: list[KnownPrincipal]
     cloud: str
     reject_ends_run: bool

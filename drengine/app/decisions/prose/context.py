@@ -10,7 +10,12 @@ from typing import Any, Final, Literal
 from drengine.app.decisions.prose.phrases import join_names
 from drengine.app.decisions.prose.principals import Principals
 from drengine.model.marks import marks_in
-from drengine.model.plan_summary import CommandLine, ComparedOption, GateEffect
+from drengine.model.plan_summary import (
+    CommandLine,
+    ComparedOption,
+    GateEffect,
+    describe_unknown_member,
+)
 from drengine.model.shapes.gate_context import AskedAgain, GateContext
 
 _GRANTS: Final[Mapping[str, str]] = {
@@ -67,7 +72,8 @@ def describe_context(
 
 
 def context_warnings(context: GateContext) -> Iterator[str]:
-    """Yield the values that no owner has signed, and the other options that would be in time."""
+    """Yield unknown members, unsigned values, and the other options that would be in time."""
+    yield from map(describe_unknown_member, context.get("unknown_members", ()))
     yield from (mark.sentence for mark in marks_in(context))
     for option in context.get("ways", ()):
         if option["in_time"] and not option["chosen"]:
