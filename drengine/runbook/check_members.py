@@ -232,7 +232,7 @@ class _ShapeResolver:
         template = parse_template(value) if isinstance(value, str) else ()
         if len(template) != 1 or isinstance(template[0], str):
             return _UNKNOWN
-        return self._shapes_of_expression(template[0], runbook, step)
+        return self._shapes_of_expression(template[0], runbook, step) or _UNKNOWN
 
     def _shapes_of_expression(self, node: Node, runbook: Runbook, step: Step | None) -> _Shapes:
         match node:
@@ -241,8 +241,8 @@ class _ShapeResolver:
                 return _UNKNOWN if isinstance(outcome, _MissingSegment) else outcome
             case Call("coalesce", arguments):
                 return _unite(self._shapes_of_expression(part, runbook, step) for part in arguments)
-            case Literal(value):
-                return (type(value),)
+            case Literal():
+                return ()  # as a fallback of `coalesce`, it adds no members
             case _:
                 return _UNKNOWN
 

@@ -115,6 +115,10 @@ def test_a_child_may_read_a_member_that_only_one_of_its_callers_can_pass(errors_
     assert errors_of(PARENT + steps, asks("coalesce(inputs.given.endpoints_first, '')")) == []
 
 
+def test_a_child_that_gets_null_may_read_any_member_with_coalesce(errors_of):
+    assert errors_of(PARENT + runs_child('"${null}"'), asks("coalesce(inputs.given.own, '')")) == []
+
+
 def test_runbooks_that_pass_an_input_in_a_circle_are_reported_only_as_a_circle(errors_of):
     again = '  - {id: again, runbook: child, with: {given: "${inputs.given}"}}\n'
     (error,) = errors_of(PARENT + runs_child('"${group}"'), asks("inputs.given.name") + again)
