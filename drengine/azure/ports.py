@@ -33,12 +33,14 @@ from drengine.model.cloud import (
     KeptBackup,
     KeyLoss,
     KeyVersion,
+    ManagedIdentity,
     NameCheck,
     NewHsm,
     Operation,
     OperationStatus,
     Permission,
     Protector,
+    ResourceGroup,
     RoleAssignment,
     StorageAccount,
     StorageTarget,
@@ -250,6 +252,18 @@ class Subscription(Protocol):
             identity: its full resource id, in any subscription.
         """
 
+    async def identity(self, identity: str) -> ManagedIdentity | None:
+        """Return a user-assigned identity with its isolation scope; None if it doesn't exist."""
+
+    async def resource_groups(self, subscriptions: Sequence[str]) -> Listing[ResourceGroup]:
+        """Return the readable resource groups of some subscriptions; errors are in `gaps`."""
+
+    async def blob_writers(self, account: str, container_url: str) -> frozenset[str]:
+        """Return the principals that have Storage Blob Data Contributor or Owner for a container.
+
+        Only assignments on the container or on its account, whose id is `account`, count.
+        """
+
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:
         """Return whether a principal has Storage Blob Data Contributor or Owner for a container.
 
@@ -351,8 +365,8 @@ class Subscription(Protocol):
             since, until: UTC timestamps.
         """
 
-    async def identities(self) -> Listing[str]:
-        """Return the resource ids of the user-assigned managed identities, by subscription.
+    async def identities(self) -> Listing[ManagedIdentity]:
+        """Return the user-assigned managed identities, by subscription.
 
         The subscriptions are those that `ManagedHsms.all` covers. One that can't be read raises
         nothing: its error is in the listing's `gaps`.

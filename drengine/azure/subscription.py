@@ -16,9 +16,17 @@ from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, without_failed
 from drengine.azure.tenant import Tenant, parse_permission
 from drengine.errors import AzureError
 from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
-from drengine.model.cloud import HsmDeletion, HsmOffer, NewHsm, Permission, StorageAccount
-from drengine.model.gather import Listing
-from drengine.model.ids import group_id, part_of_id, region_key
+from drengine.model.cloud import (
+    HsmDeletion,
+    HsmOffer,
+    ManagedIdentity,
+    NewHsm,
+    Permission,
+    ResourceGroup,
+    StorageAccount,
+)
+from drengine.model.gather import Listing, read_subscriptions
+from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.storage_survival import LifecycleRule, expiring_rules
 
 T = TypeVar("T")
@@ -26,6 +34,8 @@ T = TypeVar("T")
 _RESOURCES_API: Final = "2022-12-01"
 _PROVIDERS_API: Final = "2021-04-01"
 _IDENTITY_API: Final = "2023-01-31"
+_ISOLATION_SCOPE_API: Final = "2024-11-30"
+"""The first version that returns an identity's isolation scope. Not every cloud may have it."""
 _ASSIGNMENTS_API: Final = "2022-04-01"
 _LOCKS: Final = "Microsoft.Authorization/locks"
 _EXTENSIONS: Final = {
@@ -46,7 +56,11 @@ _PERIOD: Final = re.compile(r"(?:(\d+)\.)?(\d+):(\d+):(\d+)")  # days.hours:minu
 _ACCOUNT_QUERY: Final = """resources
 | where type == 'microsoft.storage/storageaccounts'
 | where name == '{}'
-| project id, name, subscriptionId
+| project id, name, subscriptionId, location, sku, properties
+| order by id asc"""
+_ADDRESS_QUERY: Final = """resources
+| where type == 'microsoft.storage/storageaccounts'
+| project id, subscriptionId, properties
 | order by id asc"""
 _REGION_QUERY: Final = (
     "resources | where type =~ '{}' | where name =~ '{}' | project id, location | order by id asc"
@@ -84,11 +98,37 @@ class ArmSubscription:
 
     async def principal_of(self, identity: str) -> str | None:
         """Return a user-assigned identity's object id, given its resource id; None if missing."""
+        existing = await self._read_identity(identity, _IDENTITY_API)
+        return existing.principal if existing else None
+
+    async def identity(self, identity: str) -> ManagedIdentity | None:
+        """Return a user-assigned identity with its isolation scope; None if it is missing."""
+        return await self._read_identity(identity, _ISOLATION_SCOPE_API)
+
+    async def _read_identity(self, identity: str, version: str) -> ManagedIdentity | None:
         what = f"reading the identity {identity}"
-        doc = await self._documents.find(what, quote(identity), _IDENTITY_API, absent=_ABSENT)
-        if doc is None:
-            return None
-        return str((doc.get("properties") or {}).get("principalId") or "")
+        doc = await self._documents.find(what, quote(identity), version, absent=_ABSENT)
+        return None if doc is None else parse_identity(doc)
+
+    async def resource_groups(self, subscriptions: Sequence[str]) -> Listing[ResourceGroup]:
+        async def read(subscription: str) -> list[ResourceGroup]:
+            what = f"listing the resource groups of the subscription {subscription}"
+            path = f"/subscriptions/{subscription}/resourceGroups"
+            return await self._documents.collect(what, path, _RESOURCES_API, _parse_group)
+
+        return await read_subscriptions(subscriptions, read)
+
+    async def blob_writers(self, account: str, container_url: str) -> frozenset[str]:
+        """Return who has a role that writes blobs on this very account or container."""
+        what = f"listing the roles on {account.rpartition('/')[2]}"
+        path = f"{quote(account)}/providers/Microsoft.Authorization/roleAssignments"
+        docs = await self._documents.list_all(what, path, _ASSIGNMENTS_API)
+        return frozenset(
+            str(assignment.get("principalId"))
+            for assignment in (doc.get("properties") or {} for doc in docs)
+            if part_of_id(str(assignment.get("scope")), "storageAccounts")
+            and allows_writing(assignment, container_url)
+        )
 
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:
         """Whether a role in the account's subscription lets a principal write to a container.
@@ -122,7 +162,8 @@ class ArmSubscription:
     async def storage_account(self, name: str) -> StorageAccount | None:
         """Return the storage account with this name; None if it is not found.
 
-        The subscriptions in `Tenant.listed` are listed first, then Resource Graph is searched.
+        The subscriptions in `Tenant.listed` are listed first, then Resource Graph is searched. If
+        the account doesn't respond, as in a lost region, Resource Graph's copy of it is returned.
 
         Raises:
             AzureError: a read failed, so the account may exist.
@@ -135,11 +176,19 @@ class ArmSubscription:
             what = f"searching for the storage account {name}"
             query = _ACCOUNT_QUERY.format(name.lower())
             for row in await self._tenant.query(what, query):
-                what = f"reading the storage account {name}"
-                doc = await self._documents.get(what, quote(row["id"]), _STORAGE_API)
-                return parse_storage_account(doc)
+                return parse_storage_account(await self._refresh_account(row))
         listing.require_all()  # it may be in a subscription that could not be read
         return None
+
+    async def _refresh_account(self, row: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the account of a Resource Graph row as it is now; the row during an outage."""
+        what = f"reading the storage account {row['name']}"
+        try:
+            return await self._documents.get(what, quote(row["id"]), _STORAGE_API)
+        except AzureError as error:
+            if error.transient:
+                return row
+            raise
 
     async def lifecycle_rules(self, account: str) -> Sequence[LifecycleRule]:
         """Return the lifecycle rules that delete or archive blobs of the account with this id."""
@@ -150,13 +199,24 @@ class ArmSubscription:
         return expiring_rules(policy or {})
 
     async def blob_addresses(self, *, everywhere: bool = False) -> Listing[str]:
-        """Return the blob endpoints that this session may send requests to, by subscription."""
+        """Return the blob endpoints that this session may send requests to, by subscription.
+
+        While a region is down, a list fails or lacks its accounts. Their secondary endpoints may
+        have the backups, so the accounts that Resource Graph knows are added.
+        """
         listing = await self._storage_accounts(_blob_address, everywhere=everywhere)
+        by_subscription = {key: set(urls) for key, urls in listing.by_subscription.items()}
+        with suppress(AzureError):
+            rows = await self._tenant.query("searching for storage accounts", _ADDRESS_QUERY)
+            for subscription in (*listing.by_subscription, *listing.gaps):
+                for row in rows:
+                    if is_same_id(str(row.get("subscriptionId")), subscription):
+                        by_subscription.setdefault(subscription, set()).add(_blob_address(row))
         # An account with an Azure DNS zone endpoint has a host that is never sent a token.
         endpoints = self._documents.pipeline.endpoints
         allowed = {
             subscription: sorted(url for url in addresses if url and endpoints.allows(host_of(url)))
-            for subscription, addresses in listing.by_subscription.items()
+            for subscription, addresses in by_subscription.items()
         }
         return Listing(allowed, listing.gaps)
 
@@ -183,10 +243,10 @@ class ArmSubscription:
         )
         return failed_minutes(metrics)
 
-    async def identities(self) -> Listing[str]:
+    async def identities(self) -> Listing[ManagedIdentity]:
         what = "listing the user-assigned identities"
         kind = "Microsoft.ManagedIdentity/userAssignedIdentities"
-        return await self._tenant.search(what, kind, _IDENTITY_API, lambda doc: str(doc["id"]))
+        return await self._tenant.search(what, kind, _ISOLATION_SCOPE_API, parse_identity)
 
     async def policies_against(self, new: NewHsm) -> Sequence[str]:
         """Return the ids of the policy assignments that would deny an HSM.
@@ -276,6 +336,21 @@ class ArmSubscription:
             for subscription, entries in events.by_subscription.items()
         }
         return Listing(deletions, events.gaps)
+
+
+def parse_identity(doc: Mapping[str, Any]) -> ManagedIdentity:
+    """Parse a user-assigned identity. Source: UserAssignedIdentities_Get."""
+    properties = doc.get("properties") or {}
+    return ManagedIdentity(
+        str(doc.get("id") or ""),
+        principal=str(properties.get("principalId") or ""),
+        location=region_key(str(doc.get("location") or "")),
+        isolation_scope=str(properties.get("isolationScope") or ""),
+    )
+
+
+def _parse_group(doc: Mapping[str, Any]) -> ResourceGroup:
+    return ResourceGroup(str(doc.get("id") or ""), region_key(str(doc.get("location") or "")))
 
 
 def _blob_address(account: Mapping[str, Any]) -> str:

@@ -601,6 +601,31 @@ def _match_choice(value: object, *allowed: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
+class ResourceGroup:
+    """A resource group, and the short name of the region that stores its metadata."""
+
+    id: str
+    location: str
+
+
+@dataclass(frozen=True, slots=True)
+class ManagedIdentity:
+    """A user-assigned managed identity.
+
+    Attributes:
+        principal: its object id.
+        location: the short name of its region.
+        isolation_scope: `Regional` if it can be assigned only in that region, or `None`; empty if
+            Azure didn't return it.
+    """
+
+    id: str
+    principal: str
+    location: str = ""
+    isolation_scope: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class StorageAccount(Fact):
     """A storage account, as far as its settings matter to an HSM.
 

@@ -62,6 +62,7 @@ class Inventory(TypedDict, total=False):
         backups: the newest backups, the oldest first; empty if no container was given or listed.
         backup_container: absent if no container was given.
         backup_account: the container's storage account; absent if no container was given.
+        locations: the regions of the resource groups and identities that a failover would use.
 
         instances: the SQL managed instances that use a key of the HSM, or have linked one.
         retention_known: true if every database has its `retention`; else None.
@@ -100,6 +101,7 @@ class Inventory(TypedDict, total=False):
     backups: list[BackupEntry]
     backup_container: BackupContainerEntry
     backup_account: BackupAccountEntry | None
+    locations: LocationsEntry
 
     instances: list[InstanceEntry]
     retention_known: bool | None
@@ -418,6 +420,36 @@ class BackupAccountEntry(ResourceEntry):
     sku: str
     key_vault: str
     key: str
+
+
+class LocationsEntry(TypedDict, total=False):
+    """What a failover or a takeover would use. What is absent is unknown.
+
+    Attributes:
+        resource_groups: lower-case id -> region, for the groups of the HSM, of `identities`, and of
+            the standbys and consumers in other regions.
+        identities: the HSM's own, and those with a role on the backups' storage account.
+        is_complete: false if an identity or a role may have been missed. `identities` then also has
+            those of the previous inventory.
+    """
+
+    resource_groups: dict[str, str]
+    identities: list[IdentityEntry]
+    is_complete: bool
+
+
+class IdentityEntry(ResourceEntry):
+    """A user-assigned managed identity.
+
+    Attributes:
+        isolation_scope: `Regional` or `None`; empty if Azure didn't return it.
+        writes_backups: whether a role that writes blobs is assigned to it on the backups' storage
+            account or container. Inherited roles and those of its groups don't count.
+    """
+
+    location: str
+    isolation_scope: str
+    writes_backups: bool
 
 
 # Consumers

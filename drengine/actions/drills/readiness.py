@@ -74,6 +74,7 @@ from drengine.model.keep_known import (
 from drengine.model.key_users import GAP, GAP_SUBJECTS, SUBJECT, Notes, gap_remedy, principal_of
 from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
+from drengine.model.region_needs import region_findings
 from drengine.model.runbook import RunClass
 from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
@@ -401,6 +402,7 @@ class CheckReadiness(ReadAction):
             *await validation_findings(ctx, groups),
             *consumers.findings,
             *await survival_findings(ctx),
+            *region_findings(inventory_of(ctx), str(ctx.inputs.get("storage_identity") or "")),
             *_missing_role_findings(ctx, groups),
             *await permissions.restriction_findings(ctx, hsm.id if hsm else ""),
             *await permissions.operator_findings(ctx, hsm.id if hsm else ""),
@@ -786,7 +788,10 @@ CHECK_READINESS = CheckReadiness(
             ("source_hsm", "sd_file", "securitydomain.inspect", "expires", "warn_before"),
             at_times=("practise_every", "container_url"),
         ),
-        reads=("inventory", "register", "resource_group", "storage_sas", "target_hsm"),
+        reads=(
+            *("inventory", "register", "resource_group"),
+            *("storage_identity", "storage_sas", "target_hsm"),
+        ),
     )
 )
 

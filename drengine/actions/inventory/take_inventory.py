@@ -19,6 +19,7 @@ from drengine.actions.inventory.read_endpoints import (
     has_unknown_dns,
     read_records,
 )
+from drengine.actions.inventory.read_locations import read_locations
 from drengine.actions.inventory.read_settings import (
     read_backup_account,
     read_extensions,
@@ -229,7 +230,9 @@ async def take_inventory(
         _with_changed_key(record, current.get(path_of(record["id"])))
         for record in (reading.previous.get("consumers") or ())
     ]
-    return keep_known(inventory, {**reading.previous, "consumers": consumers}, reading.unread)
+    inventory = keep_known(inventory, {**reading.previous, "consumers": consumers}, reading.unread)
+    inventory["locations"] = await read_locations(cloud.subscription, inventory, reading.previous)
+    return inventory
 
 
 def _with_changed_key(record: ConsumerEntry, current: Consumer | None) -> ConsumerEntry:

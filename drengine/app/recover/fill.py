@@ -109,6 +109,11 @@ class PlanProposal:
             self.found_inputs[name] = value
             self.sources[name] = source
 
+    def replace(self, name: str, value: Json, source: str) -> None:
+        """Set an input and note its source, even if it was already found elsewhere."""
+        self.found_inputs[name] = value
+        self.sources[name] = source
+
     def has(self, name: str) -> bool:
         """Whether an input is known."""
         return name in self.given or name in self.found_inputs
@@ -386,7 +391,7 @@ def fill_rebuild(
         if restore.is_identity_confirmed:
             reason = "it may write to the container"
         else:
-            reason = "the first known identity; no role to write to the container was found"
+            reason = "the first known identity; its role on the container couldn't be confirmed"
         proposal.add("storage_identity", restore.storage_identity, reason)
     if not proposal.has("storage_identity"):
         proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")

@@ -48,6 +48,7 @@ from drengine.app.recover.options import (
 )
 from drengine.app.recover.questions import Questions, check_region, check_values, retry_command
 from drengine.app.recover.reader import AzureReader
+from drengine.app.recover.survivors import prefer_survivors
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.errors import DrError, InputError
@@ -115,6 +116,7 @@ def plan_request(
     if option.keeps_name:
         proposal.add("target_hsm", proposal.lost.name, "the name of the lost HSM")
     prefer_defaults(proposal, used.defaults, rebuilds=option.rebuilds)
+    decided = {*proposal.given, *proposal.found_inputs}
 
     # Fill in the inputs from earlier runs, files and Azure.
     reader = AzureReader(home, sign_in, reporter)
@@ -144,6 +146,8 @@ def plan_request(
     if kit:
         add_inputs(kit, proposal, runbook)
     ask_for_missing(proposal, runbook, questions, check, leaves_region=leaves_region)
+    if option.rebuilds:
+        prefer_survivors(proposal, documents, reader, decided)
     if "public_access" in runbook.inputs:
         follow_network_policy(proposal, documents, reader)
     _add_switch_consumers(proposal, used, situation)
@@ -279,8 +283,7 @@ def follow_network_policy(
     policy_ids = reader.read(proposal.lost.name, read_policies)
     if not policy_ids:
         return
-    proposal.found_inputs["public_access"] = False
-    proposal.sources["public_access"] = "an Azure Policy denies a public HSM"
+    proposal.replace("public_access", value=False, source="an Azure Policy denies a public HSM")
     policy_names = format_names([policy_id.rpartition("/")[2] for policy_id in policy_ids])
     if inventory and inventory.hsm.get("private_endpoints"):
         consequence = (

@@ -329,11 +329,23 @@ async def _find_writing_identity(
 ) -> str:
     """Return an identity with a role that writes to a container, if possible one that is known.
 
-    The result is empty if no such role was found.
+    The result is empty if no such role was found. No other identity is searched while a known one
+    doesn't respond, as in a lost region: it probably still has its roles.
     """
+    responded: set[str] = set()
+
+    async def read_principal(identity: str) -> str | None:
+        try:
+            principal = await cloud.subscription.principal_of(identity)
+        except AzureError as error:
+            if not error.transient:
+                responded.add(identity)
+            raise
+        responded.add(identity)
+        return principal
 
     async def can_write(identity: str) -> bool:
-        principal = await try_read(cloud.subscription.principal_of(identity), None, unread)
+        principal = await try_read(read_principal(identity), None, unread)
         if principal is None:
             return False
         may_write = cloud.subscription.may_write_blobs(principal, container_url)
@@ -348,12 +360,14 @@ async def _find_writing_identity(
 
     if writer := await first_writer(known):
         return writer
+    if known and known[0] not in responded:
+        return ""
     account_name = (urlsplit(container_url).hostname or "").partition(".")[0]
     if account := await try_read(cloud.subscription.storage_account(account_name), None, unread):
         # The identity is often kept with the account, in whatever subscription that is.
         await try_read(cloud.hsms.locate([], [account.id]), {}, unread)
     others = await read_entries(cloud.subscription.identities(), unread)
-    return await try_read(first_writer(others), "", unread)
+    return await try_read(first_writer([identity.id for identity in others]), "", unread)
 
 
 async def _find_free_name(cloud: Cloud, name: str) -> str:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from campaigns.simulation.scene import WHERE
-from drengine.model.cloud import HsmOffer, Permission
+from drengine.model.cloud import HsmOffer, ManagedIdentity, Permission, ResourceGroup
+from drengine.model.gather import Listing
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud
@@ -61,6 +62,14 @@ class SimSubscription:
     async def has_extension(self, resource: str, kind: str) -> bool:
         await self._cloud.read("subscription.has_extension")
         return bool(resource and kind)
+
+    async def identity(self, identity: str) -> ManagedIdentity:
+        await self._cloud.read("subscription.identity")
+        return ManagedIdentity(identity, f"principal of {identity}", "northeurope", "None")
+
+    async def resource_groups(self, _: object) -> Listing[ResourceGroup]:
+        await self._cloud.read("subscription.resource_groups")
+        return Listing()
 
     async def principal_of(self, identity: str) -> str:
         await self._cloud.read("subscription.principal_of")

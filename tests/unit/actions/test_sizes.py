@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from support.fake_consumers import FakeConsumers
+from support.fake_locations import UnknownLocations
 from support.fake_reads import context, target
 
 from drengine.actions.inventory.take_inventory import inventory_bytes, short_entry, take_inventory
@@ -88,6 +89,7 @@ def inventory_taken(hsm: Hsm, told: dict[str, str], **sql: Any) -> tuple[dict[st
         hsms=SimpleNamespace(all=found, locate=AsyncMock()),
         resources=SimpleNamespace(children=none),
         sql=SimpleNamespace(**{"instances": none, "failover_groups": none, **sql}),
+        subscription=UnknownLocations(),
     )
     ctx = context(cloud)
     taken = take_inventory(

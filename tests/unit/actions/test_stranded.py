@@ -9,6 +9,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from support.fake_locations import UnknownLocations
 from support.fake_reads import context, target
 from support.key_estate import NEW, OLD, Estate, Keys, consumer, kid, version
 
@@ -128,6 +129,7 @@ def take(estate: Any, **previous: Any) -> dict[str, Any]:
         hsms=estate,
         resources=SimpleNamespace(children=nothing),
         sql=estate,
+        subscription=UnknownLocations(),
     )
     taking = take_inventory(
         cloud,

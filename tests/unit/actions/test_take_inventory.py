@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.fake_consumers import FakeConsumers
+from support.fake_locations import UnknownLocations
 from support.fake_reads import context, target
 
 from drengine.actions.inventory.take_inventory import take_inventory
@@ -65,6 +66,7 @@ def take(previous: Any = None, **azure: Any) -> tuple[dict[str, Any], dict[str, 
         hsms=SimpleNamespace(all=list_hsms, locate=locate, get=answers(azure.get("hsm"))),
         resources=SimpleNamespace(get=get, children=answers([]), named=answers([])),
         sql=SimpleNamespace(instances=instances),
+        subscription=UnknownLocations(),
     )
     notes: dict[str, str] = {}
     taking = take_inventory(

@@ -17,6 +17,7 @@ from support.fake_reads import context, target
 from drengine.actions.inventory.take_inventory import inventory_bytes, short_entry, take_inventory
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
 from drengine.model import cloud as facts
+from drengine.model.gather import Listing
 from drengine.model.inventory import Inventory
 from drengine.model.standby import OF_TAG
 
@@ -76,7 +77,13 @@ def take_with_every_part() -> dict[str, Any]:
             list_folders=["mhsm-source-2026112004170000"],
             list_blobs=[facts.BlobItem("blob", 1, archived=True)],
         ),
-        subscription=returning(storage_account=facts.StorageAccount("/account", False)),
+        subscription=returning(
+            storage_account=facts.StorageAccount("/account", False),
+            blob_writers=frozenset({"p"}),
+            identities=Listing({"s": [facts.ManagedIdentity(f"{PROVIDERS}/x/y/identity", "p")]}),
+            permissions=[],
+            resource_groups=Listing(),
+        ),
     )
     taking = take_inventory(
         cloud,
@@ -105,6 +112,7 @@ def test_every_key_of_a_new_inventory_and_of_the_stored_samples_is_declared():
     taken, samples = take_with_every_part(), list(stored_samples())
     parts = ("endpoints", "standbys", "locks", "canaries", "roles", "backups", "backup_account")
     assert all(taken[part] for part in (*parts, "instances", "failover_groups", "consumers"))
+    assert taken["locations"]["identities"]
     assert samples
     taken["keys"].append(short_entry(KEY))
     for name, inventory in [("new", taken), *samples]:

@@ -20,6 +20,7 @@ from drengine.model.cloud import (
     HsmDeletion,
     HsmTrace,
     KeyLoss,
+    ManagedIdentity,
     NameCheck,
 )
 from drengine.model.gather import Listing
@@ -63,7 +64,7 @@ class Subscription:
         return [BlobItem(f"{prefix}a", 5, "", 7), BlobItem(f"{prefix}b", 6, "", 9)]
 
     async def identities(self):
-        return Listing({"mine": ["/id/a", "/id/b"]})
+        return Listing({"mine": [ManagedIdentity("/id/a", "a"), ManagedIdentity("/id/b", "b")]})
 
     async def principal_of(self, identity):
         return identity

@@ -1,0 +1,13 @@
+"""A subscription for the inventory of an HSM that has no identity and no backups."""
+
+from __future__ import annotations
+
+from drengine.model.cloud import ResourceGroup
+from drengine.model.gather import Listing
+
+
+class UnknownLocations:
+    """It shows no resource group."""
+
+    async def resource_groups(self, _: object) -> Listing[ResourceGroup]:
+        return Listing()
