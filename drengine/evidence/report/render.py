@@ -64,6 +64,7 @@ from drengine.evidence.report.summary import (
 )
 from drengine.installation import build_name, template_folder
 from drengine.model.canonical import JsonObject, digest, plain
+from drengine.model.database_status import is_online
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
 
@@ -264,6 +265,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         talked_through=appearance.is_talked_through,
         finished_without_a_step=appearance.has_skipped_failure,
     )
+    environment.tests.update(online=is_online)
     environment.globals.update(
         most_rows=_MOST_ROWS, most_runs=_MOST_RUNS, clock_limit=CLOCK_LIMIT_MS
     )
@@ -303,7 +305,7 @@ def numbers_of(facts: EvidenceFacts, version: str) -> dict[str, str]:
     is the renderer's build.
     """
     root = facts.runs[0]
-    online = sum(database.status == "Online" for database in facts.databases)
+    online = sum(is_online(database.status) for database in facts.databases)
     criteria = "; ".join(f"{criterion.id} {criterion.holds}" for criterion in facts.criteria)
     return {
         "version": version,

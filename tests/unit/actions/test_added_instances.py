@@ -10,7 +10,7 @@ import pytest
 from support.fake_reads import closed_hsm, context
 
 from drengine.actions.estate.compare_instances import group_changes, instance_key_changes
-from drengine.model.cloud import Instance, Protector
+from drengine.model.cloud import Database, Instance, Protector
 from drengine.model.key_users import KeyUsers
 from drengine.model.resources import Next
 
@@ -53,3 +53,24 @@ def test_an_added_instance_is_compared_if_it_uses_one_of_the_hsms(hsm, databases
     ctx = context(SimpleNamespace(sql=sql, consumers=others, hsm=closed_hsm), plan=PLAN)
     assert [one.next for one in asyncio.run(group_changes(ctx))] == [Next.PEOPLE] * databases
     assert [one.next for one in asyncio.run(instance_key_changes(ctx))] == protectors
+
+
+@pytest.mark.parametrize(
+    ("before", "step", "is_counted"),
+    [("Offline", Next.NOTHING, False), ("Online", Next.PEOPLE, True)],
+)
+def test_an_offline_database_is_missing_only_if_it_was_online_before(before, step, is_counted):
+    late = Instance(LATE, "late", "rg", "x", "Ready", "", "", ())
+    sql = SimpleNamespace(
+        instances=returning([]),
+        get=returning(late),
+        databases=returning([Database("db", "Offline")]),
+    )
+    others = SimpleNamespace(using=returning(KeyUsers((), ())), subscriptions=returning([]))
+    recorded = {"id": LATE, "databases": [{"name": "db", "status": before}]}
+    inventory = {"instances": [recorded], "taken_at": "2026-11-20T04:00:00Z"}
+    recovery = {"earlier": [], "incident_at": "2026-11-20T12:00:00Z"}
+    cloud = SimpleNamespace(sql=sql, consumers=others, hsm=closed_hsm)
+    ctx = context(cloud, inventory=inventory, plan={**PLAN, "recovery": recovery})
+    (change,) = asyncio.run(group_changes(ctx))
+    assert (change.next, change.is_counted) == (step, is_counted)

@@ -12,7 +12,11 @@ import pytest
 from support.fake_consumers import FakeConsumers
 from support.fake_reads import context, target
 
-from drengine.actions.drills.consumer_keys import ConsumerCheck, check_consumers
+from drengine.actions.drills.consumer_keys import (
+    ConsumerCheck,
+    check_consumers,
+    validation_findings,
+)
 from drengine.errors import NotAuthorized
 from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.evidence.report.readiness_losses import ResourceTracker
@@ -20,6 +24,7 @@ from drengine.model.cloud import Consumer, KeyVersion, RoleAssignment
 from drengine.model.consumers import STORAGE_ACCOUNT
 from drengine.model.findings import STOPS, Severity
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
+from drengine.model.key_validation import KeyValidation
 from drengine.model.protected import Protected, Resource
 
 OLD, NEW = (f"https://{name}.managedhsm.azure.net/keys/data/1" for name in ("first", "target"))
@@ -87,3 +92,22 @@ def test_a_stranded_consumer_is_without_its_key_and_is_not_missed_as_deleted():
 def test_a_consumer_of_a_predecessor_that_exists_is_not_called_down(own, created_at, expected):
     first = replace(target(), name="first", created_at=created_at)
     assert weights(check(*own, STRANDED, hsms=[first])) == expected
+
+
+@pytest.mark.parametrize(
+    ("code", "status", "expected"),
+    [
+        ("AkvKeyDNS", "Online", [(Severity.WARN, True)]),
+        ("AuthorizationFailed", "Online", [(Severity.INFO, False)]),
+        ("AkvKeyDNS", "Inaccessible", []),  # another rule reports it, with its deadline
+    ],
+)
+def test_an_instance_that_is_cut_off_is_a_finding_and_an_untested_one_is_not(
+    code, status, expected
+):
+    sql = SimpleNamespace(validate_key=AsyncMock(return_value=KeyValidation.of_error(code)))
+    ctx = context(SimpleNamespace(sql=sql), inputs={"source_hsm": "target"})
+    member = {"id": "/s/mi", "protector": {"uri": NEW}, "databases": [{"status": status}]}
+    findings = asyncio.run(validation_findings(ctx, [{"members": [member]}]))
+    assert weights(ConsumerCheck(findings, (), ())) == expected
+    assert all(finding.advice for finding in findings)

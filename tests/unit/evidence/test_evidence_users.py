@@ -298,3 +298,14 @@ def test_a_page_turns_green_when_its_last_task_is_done(run):
     assert not is_green(it)
     it.story.say(R.NOTE, actor="operator:dana", why=done_text(task), **{NOTED: it.story.now})
     assert is_green(run.again(it.story))
+
+
+def test_a_database_that_was_restoring_before_is_named_and_the_run_has_recovered(run, tell):
+    why = "it was Restoring before the loss"
+    restoring = {"instance": "mi-a", "name": "new", "status": "Restoring", "why": why}
+    it = run(databases=tell.DATABASES | {"not_awaited": [restoring]})
+    (online,) = [criterion for criterion in it.facts.criteria if criterion.id == "D1"]
+    assert (it.facts.verdict, count_databases(it.facts)) == (Verdict.RECOVERED, (4, 4, 0, ()))
+    assert online.statement.endswith("except those that were restoring or offline")
+    assert f"The run didn't wait for mi-a/new (Restoring), because {why}." in it.ended.lines()
+    assert f"<code>mi-a/new</code> is Restoring, and {why}." in render_html(it.facts)
