@@ -54,6 +54,7 @@ from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.model.lineage import LINEAGE, Lineage
 from drengine.model.listeners import WORKING_GROUPS
 from drengine.model.run import NEW_INVENTORY, NOT_NEEDED, URGENT, WORK_LEFT, StepStatus
+from drengine.model.shapes.network import NO_NETWORK
 from drengine.shell import command
 
 _BACKUP_MS: Final = 15 * 60_000
@@ -421,7 +422,8 @@ def _expected_endpoints(ctx: StepContext, *, has_endpoints: bool) -> list[Endpoi
     already has endpoints (`has_endpoints`).
     """
     previous = inventory_if_any(ctx)
-    if network := planned_network(ctx):
+    network = planned_network(ctx)
+    if network is not NO_NETWORK:
         left_out = (omission["endpoint"] for omission in network.get("left_out", ()))
         return [*network.get("endpoints", ()), *left_out]
     endpoint_ids = (previous.get("hsm") or {}).get("private_endpoints") or ()

@@ -41,6 +41,7 @@ from drengine.model.findings import Finding, Refusal, Severity, format_names, wa
 from drengine.model.gather import each, gather
 from drengine.model.hsm_roles import BUILT_IN, roles_for
 from drengine.model.ids import group_id, group_of, part_of_id
+from drengine.model.shapes.consumers import SwitchedConsumer
 from drengine.rules.roles import restriction_warnings
 from drengine.shell import command
 
@@ -169,7 +170,8 @@ async def observe_rights(ctx: StepContext) -> dict[str, Any]:
 
 async def _run_permissions(ctx: StepContext) -> ActionsByScope:
     """Return the Resource Manager actions that the planned steps declare, by scope."""
-    switched = (ctx.plan.get("consumers") or {}).get("switched") or ()
+    planned_consumers = ctx.plan.get("consumers")
+    switched = planned_consumers.get("switched", []) if planned_consumers else []
     consumers = [str(consumer["id"]) for consumer in switched if _needs_request(ctx, consumer)]
     specs = ctx.planned_actions()
     inputs = ctx.inputs
@@ -180,7 +182,7 @@ async def _run_permissions(ctx: StepContext) -> ActionsByScope:
     )
 
 
-def _needs_request(ctx: StepContext, consumer: Mapping[str, Any]) -> bool:
+def _needs_request(ctx: StepContext, consumer: SwitchedConsumer) -> bool:
     """Return whether the run sends a request to a consumer.
 
     A consumer whose key URI already names the target gets none: the new HSM has the old name. Only
@@ -196,9 +198,10 @@ async def _hsm_location_inputs(ctx: StepContext, name: str) -> dict[str, str]:
 
     For a soft-deleted HSM in the plan, `target_hsm` is blanked, so that only its group is checked.
     """
-    if deleted := (ctx.plan.get("deleted") or {}).get("hsm_id"):
+    deleted = ctx.plan.get("deleted")
+    if deleted and deleted.get("hsm_id"):
         # Its own role assignments and locks were deleted with it: only its group's apply.
-        return {"resource_group": group_of(str(deleted)), "target_hsm": ""}
+        return {"resource_group": group_of(deleted["hsm_id"]), "target_hsm": ""}
     hsm, _ = await try_read(ctx.cloud.hsms.find(name))
     return {"resource_group": group_of(hsm.id)} if hsm else {}
 

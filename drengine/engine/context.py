@@ -31,6 +31,7 @@ from drengine.model.plan import PlanPart
 from drengine.model.records import RecordType
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
+from drengine.model.shapes.plan import as_discovered
 from drengine.runbook.graph import upstream
 from drengine.runbook.step_values import step_values
 
@@ -137,7 +138,7 @@ class RunContext:
             now_ms=env.clock.now_ms(),
             values=values,
             inputs=KnownValues(state.first_record["inputs"]),
-            plan=KnownValues(self.part.discovery),
+            plan=as_discovered(KnownValues(self.part.discovery)),
             outputs=state.outputs(),
             intent_at_ms=step_state.intent_at_ms,
             sends=step_state.sends,

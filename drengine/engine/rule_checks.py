@@ -18,6 +18,7 @@ from drengine.model.gather import gather
 from drengine.model.known_inputs import KnownValues
 from drengine.model.plan import PlanPart
 from drengine.model.runbook import Runbook, Step, StepKind
+from drengine.model.shapes.plan import as_discovered
 from drengine.runbook.expressions import evaluate
 
 _REPORTED_SEVERITIES: Final = (Severity.BLOCK, Severity.WARN)
@@ -75,7 +76,7 @@ async def evaluate_planned_guards(
         ctx,
         cloud=CachedReads(ctx.cloud),
         inputs=KnownValues(part.inputs),
-        plan=KnownValues(part.discovery),
+        plan=as_discovered(KnownValues(part.discovery)),
         steps=runbook.steps,
         planned_actions=lambda: planned_actions(
             registry, runbook, part, lambda child: load(child.runbook_name)
@@ -151,7 +152,7 @@ async def check_permissions(
     ctx = replace(
         ctx,
         inputs=KnownValues(part.inputs),
-        plan=KnownValues(part.discovery),
+        plan=as_discovered(KnownValues(part.discovery)),
         planned_actions=lambda: specs,
     )
     about_tenant, about_reads, about_access = await gather(
@@ -168,8 +169,9 @@ async def _check_tenant(ctx: StepContext) -> Findings:
     """Check the tenant of the sign-in, if the plan creates or undeletes an HSM."""
     if not any(spec.sets_tenant for spec in ctx.planned_actions()):
         return ()
-    deleted_hsm = ctx.plan.get("deleted") or {}
-    group = deleted_hsm.get("resource_group") or ctx.inputs.get("resource_group") or ""
+    deleted_hsm = ctx.plan.get("deleted")
+    deleted_from = deleted_hsm.get("resource_group") if deleted_hsm else None
+    group = deleted_from or ctx.inputs.get("resource_group") or ""
     return await require_own_tenant(ctx, str(group))
 
 

@@ -145,7 +145,8 @@ def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
     if searched := ctx.plan.get("consumers"):
         switched = [(row["name"], kind_of(row["type"]).title) for row in searched["switched"]]
         return [*switched, *((row["name"], row["kind"]) for row in searched["people"])]
-    recorded = (ctx.plan.get("known") or {}).get("consumer_types") or ()
+    inventory = ctx.plan.get("known")
+    recorded = inventory.get("consumer_types", []) if inventory else []
     return [(name, kind_of(resource_type).title) for name, resource_type in recorded]
 
 

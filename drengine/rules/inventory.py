@@ -11,6 +11,7 @@ from typing import Final
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
 from drengine.model.findings import ANNOUNCES, PRINCIPALS, Finding, Findings, ok, warn
+from drengine.model.shapes.placement import LikeSource
 from drengine.rules.contract import DOCS, RECOVERY, Rule, RuleContext, rule_of
 
 _LIKE_SOURCE: Final = "like-source"
@@ -61,11 +62,13 @@ def like_source(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A new HSM gets the retention, the identities and the audit log of its source."""
     # Only reports and warns. The plan's `like` has the settings to copy from the lost HSM, and its
     # `abandoned` is an HSM that an earlier run left behind and this run adopts.
-    planned, name = ctx.plan.get("like") or {}, str(ctx.inputs["target_hsm"])
+    planned, name = ctx.plan.get("like"), str(ctx.inputs["target_hsm"])
     # An adopted HSM exists already, so it gets nothing at creation.
-    creation = () if ctx.plan.get("abandoned") else _creation_findings(planned, name, ctx)
+    is_adopted = ctx.plan.get("abandoned")
+    creation = _creation_findings(planned, name, ctx) if planned and not is_adopted else ()
+    identities = planned.get("identities", []) if planned else []
     diagnostics = facts["planned-diagnostics"]
-    ids_to_check = (*(planned.get("identities") or ()), *diagnostics.get("new", ()))
+    ids_to_check = (*identities, *diagnostics.get("new", ()))
     return (
         *creation,
         *_diagnostics_findings(diagnostics, name),
@@ -73,7 +76,7 @@ def like_source(facts: JsonObject, ctx: RuleContext) -> Findings:
     )
 
 
-def _creation_findings(planned: JsonObject, name: str, ctx: RuleContext) -> Iterator[Finding]:
+def _creation_findings(planned: LikeSource, name: str, ctx: RuleContext) -> Iterator[Finding]:
     """Yield which of its source's retention and identities the new HSM is created with.
 
     A different retention and each identity that is left out are warnings; the rest is OK.

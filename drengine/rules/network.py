@@ -18,6 +18,7 @@ from drengine.model.findings import (
     ok,
     warn,
 )
+from drengine.model.shapes.network import PlannedNetwork
 from drengine.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.rules.inventory import unsigned_warnings
 from drengine.rules.roles import restriction_text
@@ -70,7 +71,7 @@ def _firewall_advice(ctx: RuleContext) -> str:
 
 
 def _firewall_warnings(
-    network: JsonObject, before: JsonObject, ctx: RuleContext
+    network: PlannedNetwork, before: JsonObject, ctx: RuleContext
 ) -> Iterator[Finding]:
     """Warn if the HSM is public during the run, or if this machine may not reach it.
 
@@ -178,7 +179,7 @@ def _target_lock_warnings(planned: JsonObject) -> Iterator[Finding]:
         yield warn(_RULE, text, advice).refusing(Refusal.POSSIBLE)
 
 
-def _manual_task_warnings(network: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
+def _manual_task_warnings(network: PlannedNetwork, ctx: RuleContext) -> Iterator[Finding]:
     """Warn of the endpoints and DNS records that the run doesn't create."""
     for omitted in network["left_out"]:
         name = omitted["id"].rpartition("/")[2]

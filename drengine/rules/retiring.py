@@ -23,9 +23,9 @@ _ROTATION: Final = f"{DOCS}azure-sql/database/transparent-data-encryption-byok-k
 
 def _format_new_version(ctx: RuleContext, key: str) -> str:
     """Return the command that creates a version with the newest one's operations and validity."""
-    plan = ctx.plan.get("retiring", {})
-    expires = expiry_text(plan.get("validity_seconds"), ctx.now_ms)
-    operations = plan.get("operations", ())
+    plan = ctx.plan.get("retiring")
+    expires = expiry_text(plan.get("validity_seconds") if plan else None, ctx.now_ms)
+    operations = plan.get("operations", ()) if plan else ()
     return new_version_command(str(ctx.inputs["target_hsm"]), key, expires, operations)
 
 

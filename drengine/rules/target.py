@@ -46,8 +46,8 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
     if check["live"] and check["run_tag"] == ctx.root:
         return (ok(rule, f"{check['name']} is taken by the HSM that this run has created"),)
-    adopted = ctx.plan.get("abandoned") or {}
-    if check["live"] and str(check["live"]).lower() == str(adopted.get("id")).lower():
+    adopted = ctx.plan.get("abandoned")
+    if adopted and str(check["live"]).lower() == adopted["id"].lower():
         return (ok(rule, f"{check['name']} is taken by the HSM that this run adopts"),)
     if check["free"] is None and not check["live"]:
         if "AuthorizationFailed" in str(check["message"]):

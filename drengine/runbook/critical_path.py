@@ -14,6 +14,8 @@ from drengine.model.catalogue import ActionSpec, Catalogue
 from drengine.model.people_times import ceremony_ms
 from drengine.model.plan_summary import PlannedLeg
 from drengine.model.runbook import Step, leading_item_names
+from drengine.model.shapes.network import PlannedNetwork
+from drengine.model.shapes.plan import as_discovered
 from drengine.runbook.draft_plan import Branch
 from drengine.runbook.graph import in_order
 
@@ -167,13 +169,13 @@ def action_ms(branch: Branch, step: Step, spec: ActionSpec) -> int:
     If the step creates private endpoints that the plan lists, the estimate is the time for one
     endpoint times their number, because they are created one after the other.
     """
-    network: Any = branch.discovery.get("network")
+    network = as_discovered(branch.discovery).get("network")
     if _connects_to_hsm(step, spec) and isinstance(network, Mapping):
         return spec.connection_ms * _count_endpoints(branch, step, network) or spec.expected_ms
     return spec.expected_ms
 
 
-def _count_endpoints(branch: Branch, step: Step, network: Mapping[str, Any]) -> int:
+def _count_endpoints(branch: Branch, step: Step, network: PlannedNetwork) -> int:
     """Return how many private endpoints a step creates; `network` is the discovery's result.
 
     With `only_first`, it creates those that this machine needs. If another step has `only_first`,

@@ -49,6 +49,7 @@ EXCEPTIONS = {
         "app/status/checklist.py": "a kind of resource that has the same name as a step",
         "evidence/report/outcome.py": "a kind of resource that has the same name as a step",
         "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
+        "model/shapes/recovery.py": "kinds of resource that have the same names as steps",
         "runbook/extension_gates.py": "an extension's approvals also cover a later shipped gate",
         "runbook/extension.py": "an extension's steps also hold back later shipped steps",
     },

@@ -34,7 +34,6 @@ from drengine.model.consumers import (
 )
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, KeyState
-from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.shell import command
 
@@ -103,7 +102,8 @@ async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -
 
     The result is also None if the source HSM isn't listed, or has no such region.
     """
-    region = given_object(ctx.plan, "recovery").get("lost_region")
+    recovery = ctx.plan.get("recovery")
+    region = recovery.get("lost_region") if recovery else None
     if source is None or region not in source.all_regions:
         return None
     host = ctx.source.host if len(source.all_regions) == 1 else f"{region}.{ctx.source.host}"
@@ -181,9 +181,10 @@ async def _compare_consumer(
     return manual_task
 
 
-def _added_region(ctx: StepContext) -> object:
+def _added_region(ctx: StepContext) -> str | None:
     """Return the region that this run adds to the HSM; None if it adds none."""
-    return given_object(ctx.plan, "second_region").get("region")
+    second_region = ctx.plan.get("second_region")
+    return second_region["region"] if second_region else None
 
 
 def _plan_switch(

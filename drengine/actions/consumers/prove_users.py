@@ -388,7 +388,8 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
     included.
     """
     planned = _planned_ids(ctx)
-    people = (ctx.plan.get("consumers") or {}).get("people") or ()
+    consumers = ctx.plan.get("consumers")
+    people = consumers.get("people", []) if consumers else []
     recorded = inventory_if_any(ctx).get("consumers") or ()
     listed_for_switch = {str(listed["id"]).lower() for listed in (*people, *recorded)}
     listed_for_region = {str(listed["id"]).lower() for listed in people}

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any
 
 from drengine.actions.action import StepContext
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -54,7 +53,6 @@ from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.key_state import Cause, KeyState
-from drengine.model.known_inputs import as_names, given_object
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.rules.dropping import format_reasons
 from drengine.shell import command
@@ -132,7 +130,7 @@ async def group_changes(ctx: StepContext) -> list[Change]:
     The result also has a manual task for each instance outside a failover group that a recovery has
     declared lost.
     """
-    plan: Any = ctx.plan["reseed"]
+    plan = ctx.plan["reseed"]
     pairs = [Pair.from_json(group) for group in plan["recorded"]]
     groups = await each(partial(_group_change, ctx), pairs)
     reseeded = {pair.copy_id(name).lower() for pair in due_groups(ctx) for name in pair.copies}
@@ -154,7 +152,7 @@ async def group_changes(ctx: StepContext) -> list[Change]:
 
 def _written_off_instances(ctx: StepContext) -> list[str]:
     """Return the names or ids of the instances that the recoveries declared lost ("wrote off")."""
-    return as_names(ctx.plan["reseed"]["written_off"])
+    return list(ctx.plan["reseed"]["written_off"])
 
 
 async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
@@ -163,10 +161,10 @@ async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
     Azure lists the last known state of a lost region's instances. Only a failover group that is in
     sync shows that such an instance is online.
     """
-    plan = given_object(ctx.plan, "reseed")
-    if not is_among(instance, as_names(plan.get("written_off"))):
+    plan = ctx.plan.get("reseed")
+    if not plan or not is_among(instance, plan.get("written_off", [])):
         return False
-    for pair in map(Pair.from_json, ctx.plan["reseed"]["recorded"]):
+    for pair in map(Pair.from_json, plan["recorded"]):
         is_member = any(is_same_id(instance, member) for member in (pair.primary, pair.secondary))
         if is_member and (await _group_change(ctx, pair)).next is Next.NOTHING:
             return False

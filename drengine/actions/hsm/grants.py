@@ -530,7 +530,8 @@ def planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
 def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
     """Yield the members of each planned group of instances, then each other consumer by itself."""
     yield from (group["members"] for group in planned_groups(ctx))
-    yield from ([consumer] for consumer in (ctx.plan.get("consumers") or {}).get("switched", ()))
+    if consumers := ctx.plan.get("consumers"):
+        yield from ([consumer] for consumer in consumers.get("switched", ()))
 
 
 def _role_rows(ctx: StepContext, roles: set[tuple[str, str, str]]) -> list[RoleRow]:
@@ -574,7 +575,8 @@ async def observe_standby_roles(ctx: StepContext) -> RestoredRoles:
 
     They are those of the inventory. The result is empty unless the plan attaches a standby.
     """
-    is_attached = (ctx.plan.get("changes") or {}).get("kinds", {}).get("standby")
+    changes = ctx.plan.get("changes")
+    is_attached = changes and changes.get("kinds", {}).get("standby")
     return await observe_restored_roles(ctx) if is_attached else {}
 
 

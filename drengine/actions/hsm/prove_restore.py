@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from secrets import token_bytes
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 from drengine.actions.action import FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.inventory.canaries import (
@@ -40,6 +40,7 @@ from drengine.model.ids import is_same_id
 from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry, RoleEntry
 from drengine.model.known_inputs import as_names
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, WORK_LEFT
+from drengine.model.shapes.plan import backup_taken_at
 from drengine.rules.roles import MAX_ROLES_SHOWN, removal_caution, removal_command, role_name
 from drengine.shell import command
 
@@ -136,7 +137,7 @@ async def _prove_without_inventory(ctx: StepContext, data: HsmData) -> Verified:
     """
     keys = {(key.name, key.version): key for key in await data.keys()}
     members = [member for group in ctx.plan.get("groups") or () for member in group["members"]]
-    linked: list[InstanceEntry] = [{"protector": member.get("protector")} for member in members]
+    linked = [cast("InstanceEntry", {"protector": member.get("protector")}) for member in members]
     used = used_versions(map(key_entry, keys.values()), linked) & keys.keys()
 
     async def prove(version_id: tuple[str, str]) -> dict[str, Any]:
@@ -291,7 +292,7 @@ def _why_missing(ctx: StepContext, removed: str, added: str) -> str:
     """
     if not ctx.plan.get("backup"):
         return f"They were {removed} after the inventory was taken."
-    taken = str((ctx.plan.get("backup") or {}).get("taken_at") or "time unknown")
+    taken = backup_taken_at(ctx.plan) or "time unknown"
     if is_older_than_backup(ctx):
         return f"The backup ({taken}) is younger than the inventory: they were {removed} before it."
     return f"They were {added} after the backup ({taken}), or {removed} before it."

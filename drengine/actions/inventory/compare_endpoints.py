@@ -23,6 +23,7 @@ from drengine.model.endpoints import Endpoint, count_free_addresses, is_same_net
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.resources import Change, Next
+from drengine.model.shapes.network import NO_NETWORK, PlannedNetwork
 from drengine.shell import command
 
 TEAM: Final = "network team"
@@ -60,10 +61,10 @@ class WantedEndpoints:
     deletes_predecessor: Sequence[str] = ()
 
 
-def planned_network(ctx: StepContext) -> Mapping[str, Any]:
-    """Return the result of the discovery `hsm.network`; empty if the plan has none."""
+def planned_network(ctx: StepContext) -> PlannedNetwork:
+    """Return the result of the discovery `hsm.network`; `NO_NETWORK` if the plan has none."""
     network = ctx.plan.get("network")
-    return network if isinstance(network, Mapping) and "endpoints" in network else {}
+    return network if isinstance(network, Mapping) and "endpoints" in network else NO_NETWORK
 
 
 def count_recorded_endpoints(ctx: StepContext) -> int:
@@ -90,7 +91,7 @@ async def lets_instances_in(ctx: StepContext, hsm: HsmResource) -> bool:
 def planned_endpoints(ctx: StepContext) -> WantedEndpoints:
     """Return the endpoints that the plan has for the target."""
     network = planned_network(ctx)
-    if not network:
+    if network is NO_NETWORK:
         return WantedEndpoints("", (), {})
     endpoints = [Endpoint.from_json(entry) for entry in network["endpoints"]]
     return WantedEndpoints(

@@ -202,7 +202,7 @@ def _name_on_target(ctx: StepContext, hsm: _Target, recorded: DiagnosticSetting 
 
 def _planned_ids(ctx: StepContext) -> set[str]:
     """Return the resources that the plan lists as changes, or as accepted to be missing."""
-    planned: Any = ctx.plan.get("changes")
+    planned = ctx.plan.get("changes")
     if not isinstance(planned, Mapping):
         return set()
     changes = (*planned.get("by_run", ()), *planned.get("by_people", ()))
@@ -411,7 +411,8 @@ async def tag_and_identity_changes(ctx: StepContext) -> list[Change]:
     Only the names of tags are compared: a tag may have another value by now.
     """
     source = inventory_if_any(ctx).get("hsm") or {}
-    removed = (ctx.plan.get("recovery") or {}).get("removed_tags") or ()
+    recovery = ctx.plan.get("recovery")
+    removed = recovery.get("removed_tags", []) if recovery else []
     tags = choose_tags(dict.fromkeys(removed), source.get("tags")).tags
     recorded = map(str, source.get("identities") or ())
     identities = [identity for identity in recorded if subscription_of_identity(identity)]

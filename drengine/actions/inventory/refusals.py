@@ -7,7 +7,7 @@ not sent at all: the comparisons make it a manual task, with the same commands.
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -19,7 +19,6 @@ from drengine.model.canonical import JsonObject
 from drengine.model.findings import format_names
 from drengine.model.follow_up import item_id, protect_command
 from drengine.model.ids import part_of_id
-from drengine.model.known_inputs import given_object
 from drengine.model.resources import Change, Next
 
 _PRINCIPAL_NOT_FOUND: Final = "PrincipalNotFound"
@@ -119,13 +118,15 @@ async def _explain_deleted_principal(ctx: StepContext, change: Change) -> Change
         " by mistake; otherwise assign the role to its successor, if any, and leave this one out"
     )
     # One command leaves out all such roles, and whatever has been accepted before.
-    accepted: Sequence[Any] = given_object(ctx.plan, "changes").get("accepted") or ()
+    changes = ctx.plan.get("changes")
+    accepted = changes.get("accepted", []) if isinstance(changes, Mapping) else []
     left_out = {entry["id"] for entry in accepted}
     for resource, response in _list_refused(ctx).items():
         if find_known_code(response) == _PRINCIPAL_NOT_FOUND:
             left_out.add(item_id("azure-roles", replace(change, id=resource)))
-    recovery = str(given_object(ctx.plan, "recovery").get("run") or ctx.root)
-    leave_out = protect_command(recovery, ctx.run_class, left_out)
+    recovery = ctx.plan.get("recovery")
+    recovery_run = recovery.get("run") if isinstance(recovery, Mapping) else None
+    leave_out = protect_command(recovery_run or ctx.root, ctx.run_class, left_out)
     return replace(change, why=why, commands=(leave_out,))
 
 

@@ -7,9 +7,9 @@ A SQL Database server names no cause, so its outages are never unrelated.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
@@ -17,7 +17,7 @@ from drengine.actions.key_use.losing import RetiringVersions
 from drengine.model.cloud import Database, InstanceKey
 from drengine.model.gather import each
 from drengine.model.key_users import key_and_version
-from drengine.model.shapes.retiring import Outage
+from drengine.model.shapes.retiring import KeyLink, Outage, PlannedRetirement
 
 DISABLE_ACTION: Final = "key.disable"
 UNRELATED: Final = "unrelated_outages"
@@ -67,7 +67,7 @@ def _has_other_material(uri: str, links: Sequence[InstanceKey], retired: set[str
 async def find_outages_of_other_keys(
     ctx: StepContext,
     retiring: RetiringVersions,
-    planned_rows: Sequence[Mapping[str, Any]],
+    planned_rows: Sequence[KeyLink],
     instances: Iterable[str],
 ) -> list[Outage]:
     """Return the present outages of the instances that are shown to concern another key.
@@ -95,7 +95,7 @@ async def find_outages_of_other_keys(
     return [outage for outages in await each(of_instance, instances) for outage in outages]
 
 
-def were_all_enabled(plan: Mapping[str, Any]) -> bool:
+def were_all_enabled(plan: PlannedRetirement) -> bool:
     """Whether the plan precedes every disabling. Otherwise no outage is known to be older."""
     return all(version["enabled"] for version in plan["versions"])
 

@@ -24,7 +24,6 @@ from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.model.gather import each, gather
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
-from drengine.model.known_inputs import given_object
 from drengine.model.lineage import (
     Backups,
     Lineage,
@@ -35,6 +34,7 @@ from drengine.model.lineage import (
     succession,
 )
 from drengine.model.run import StepState
+from drengine.model.shapes.recovery import EarlierLoss
 from drengine.model.times import instant_ms
 
 _RESTORE_ACTIONS: Final = ("hsm.restore", "living.restore", "standby.refresh")
@@ -239,13 +239,11 @@ def known_lineage(ctx: StepContext) -> Lineage:
     return lineage_of(inventory_if_any(ctx)) | of_backup | of_journals
 
 
-def earlier_losses(ctx: StepContext) -> list[Mapping[str, Any]]:
-    """Return the recoveries before the one in the plan, the newest first.
-
-    Each entry has `hsm`, the name of the HSM that was lost, and a reference to its `inventory`.
-    """
-    losses: Any = given_object(ctx.plan, "recovery").get("earlier")
-    return list(losses or ())
+def earlier_losses(ctx: StepContext) -> list[EarlierLoss]:
+    """Return the recoveries before the one in the plan, the newest first."""
+    recovery = ctx.plan.get("recovery")
+    # A runbook may use this name for a discovery of another source.
+    return list(recovery.get("earlier") or ()) if isinstance(recovery, Mapping) else []
 
 
 def lost_hsms(ctx: StepContext) -> list[NamedHsm]:

@@ -38,6 +38,7 @@ from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.inventory import FailoverGroupEntry, Inventory, objects_in
 from drengine.model.keep_known import last_read_at
+from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.dropping import KEY_LOSS_LOG_DELAY_MS
 
@@ -308,7 +309,7 @@ async def observe_group_history(ctx: StepContext) -> list[dict[str, Any]]:
     fact. At an approval gate it would void the approval whenever the activity log catches up, or
     someone fails back.
     """
-    planned_groups: Any = ctx.plan.get("groups") or ()
+    planned_groups = ctx.plan.get("groups") or ()
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
     read = partial(_read_history, ctx, planned_groups, deadline)
     histories = await each(read, _planned_groups_as_recorded(ctx, planned_groups), at_once=_AT_ONCE)
@@ -344,7 +345,7 @@ async def fail_back_hint(
 
 
 def _planned_groups_as_recorded(
-    ctx: StepContext, planned: Sequence[Mapping[str, Any]]
+    ctx: StepContext, planned: Sequence[PlannedGroup]
 ) -> list[RecordedGroup]:
     """Return the failover groups that have a planned member, with their roles in the inventory.
 
@@ -379,7 +380,7 @@ def _planned_groups_as_recorded(
 
 
 async def _read_history(
-    ctx: StepContext, planned: Sequence[Mapping[str, Any]], deadline: float, group: RecordedGroup
+    ctx: StepContext, planned: Sequence[PlannedGroup], deadline: float, group: RecordedGroup
 ) -> GroupHistory:
     """Return a group's failovers, as far as they can be read by `deadline` (event loop time).
 
@@ -423,7 +424,7 @@ async def _read_history(
         return replace(history, unread=f"Azure didn't respond within {_READ_SECONDS} seconds")
 
 
-def _may_have_wrong_roles(history: GroupHistory, planned: Sequence[Mapping[str, Any]]) -> bool:
+def _may_have_wrong_roles(history: GroupHistory, planned: Sequence[PlannedGroup]) -> bool:
     """Whether a group's roles now may differ from those that it had when the key was lost.
 
     That is so if they differ from the recorded roles. It is also so if the log shows failovers of a

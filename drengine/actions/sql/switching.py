@@ -38,6 +38,7 @@ from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.model.keep_known import kept_resources
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.outage import date_losses, first_loss, newest_outage
+from drengine.model.shapes.plan import backup_taken_at
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 
@@ -330,7 +331,7 @@ async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[
     inventory = inventory_if_any(ctx)
     if not inventory:  # nothing shows what the backup contains
         return TargetKeys(ctx.target.host, ctx.now_ms, None), False
-    backup_ms = instant_ms((ctx.plan.get("backup") or {}).get("taken_at"))
+    backup_ms = instant_ms(backup_taken_at(ctx.plan))
     versions: dict[str, list[KeyVersion]] = {}
     for key in inventory["keys"]:
         if backup_ms is None or int(key.get("created") or 0) * 1000 <= backup_ms:
@@ -390,7 +391,7 @@ def _explain_missing_version(ctx: StepContext, version: str) -> str:
     """Return why a key version is not expected on a target that is not restored yet."""
     inventory = inventory_if_any(ctx)
     inventory_at = str(inventory.get("taken_at"))
-    backup_at = (ctx.plan.get("backup") or {}).get("taken_at")
+    backup_at = backup_taken_at(ctx.plan)
     is_recorded = any(str(key["version"]) == version for key in inventory["keys"])
     not_recorded = f"is not in the inventory of {inventory_at}"
     if not backup_at:

@@ -301,7 +301,7 @@ def _new_standby_commands(
     name = ctx.target.name
     production = find_named(hsms, name)
     production_region = region_key(production.location) if production else ""
-    recovery: Any = ctx.plan["recovery"]
+    recovery = ctx.plan["recovery"]
     region = region_key(region) or production_region
     if region == recovery.get("lost_region"):
         region = "REGION"  # people choose another region, unless the lost one is online again

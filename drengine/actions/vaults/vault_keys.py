@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import (
     Absent,
@@ -35,6 +34,7 @@ from drengine.model.catalogue import Needs, Parameter, Permissions, Repeat
 from drengine.model.cloud import KeyVersion, Operation, Vault, expiry_after, expiry_text
 from drengine.model.findings import block, format_count, ok
 from drengine.model.key_properties import KeyProperties, find_changes, properties_of
+from drengine.model.shapes.vaults import PlannedVault
 from drengine.model.times import utc_seconds
 from drengine.shell import command, expires_option, operations_option
 
@@ -309,7 +309,7 @@ class GrantKeys(PairAction):
         )
 
 
-def _grant_command(vault: Mapping[str, Any], principal: str) -> str:
+def _grant_command(vault: PlannedVault, principal: str) -> str:
     if vault["uses_roles"]:
         return command(
             "az role assignment create --role {} --scope {} --assignee-object-id {}"

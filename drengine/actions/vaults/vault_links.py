@@ -44,6 +44,7 @@ from drengine.model.cloud import Operation, Protector, Vault
 from drengine.model.database_status import NOT_LISTED, is_online
 from drengine.model.findings import block, format_count, ok
 from drengine.model.gather import each, gather
+from drengine.model.shapes.vaults import VaultGroupMember
 from drengine.shell import command
 
 
@@ -324,7 +325,9 @@ class ProvePair(PairAction):
             return Verified((watching,), evidence=evidence, again_ms=again_ms, watches=True)
         return Verified((ok("databases", text),), evidence=evidence)
 
-    async def _read_databases(self, ctx: StepContext, member: JsonObject) -> list[dict[str, Any]]:
+    async def _read_databases(
+        self, ctx: StepContext, member: VaultGroupMember
+    ) -> list[dict[str, Any]]:
         """Return a row for each listed or planned database. `problem` is empty if it passes.
 
         A database passes if it is online, and the instance's protector is the newest version of the

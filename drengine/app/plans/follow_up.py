@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import reduce
 from itertools import dropwhile, takewhile
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.actions.lookup.inventory import parse_inventory, read_inventory
@@ -31,6 +31,7 @@ from drengine.model.known_inputs import as_names
 from drengine.model.plan import Plan
 from drengine.model.run import RunStatus, StepStatus
 from drengine.model.runbook import Runbook
+from drengine.model.shapes.plan import as_discovered
 from drengine.model.times import instant_ms
 from drengine.shell import command
 
@@ -351,8 +352,9 @@ def _inherited_inputs(store: JournalStore, run: RunId) -> dict[str, Json]:
         values["last_follow_up"] = finished[-1] if finished else None
     # If no input names the resource group, it is taken from the HSM's resource id: that of an
     # undeleted HSM, else the inventory's, else the one that a triage has read.
-    deleted: Any = Plan.from_json(store.get_document(run, "plan")).root.discovery.get("deleted")
-    hsm_id = (deleted or {}).get("hsm_id")
+    plan = Plan.from_json(store.get_document(run, "plan"))
+    deleted = as_discovered(plan.root.discovery).get("deleted")
+    hsm_id = deleted.get("hsm_id") if deleted else None
     inventory = inputs.get("inventory")
     if inventory and store.has_object(inventory["sha256"]):
         # The daily check may have replaced the file since, so the stored copy is used.

@@ -19,6 +19,7 @@ from drengine.model.lineage import Lineage
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
+from drengine.model.shapes.plan import as_discovered
 from drengine.model.times import instant_ms
 
 
@@ -38,7 +39,9 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
     discovery = plan.part(tuple(state.first_record["path"])).discovery
     incident_at = _find_incident_time(store.read(run), plan)
-    return PastRun(state, steps_by_action(runbook, state), KnownValues(discovery), incident_at)
+    return PastRun(
+        state, steps_by_action(runbook, state), as_discovered(KnownValues(discovery)), incident_at
+    )
 
 
 def _find_incident_time(records: Iterable[Record], plan: Plan) -> str:

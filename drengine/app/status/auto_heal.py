@@ -14,6 +14,7 @@ from drengine.app.status.view import RunView
 from drengine.model.canonical import JsonObject
 from drengine.model.plan_summary import OutageSummary, PlannedLeg, PlannedOutage, PlanSummary
 from drengine.model.run import RunStatus
+from drengine.model.shapes.plan import Discovered, as_discovered
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 from drengine.rules.sql import KEY_LOST, KEY_LOST_BY, window_start_ms
 from drengine.text import spell_ms
@@ -98,7 +99,7 @@ def outage_summary(
     With these facts, a run shows the same auto-heal deadline as its plan.
     """
     outage: PlannedOutage = {"is_assumed": True} if is_assumed else {}
-    if _has_no_database(discovery):
+    if _has_no_database(as_discovered(discovery)):
         outage[_NO_DATABASE] = True
     for fact in (KEY_LOST, KEY_LOST_BY):
         if logged_ms := _logged_ms(findings, fact):
@@ -106,7 +107,7 @@ def outage_summary(
     return {_OUTAGE: outage} if outage else {}
 
 
-def _has_no_database(discovery: Mapping[str, Any]) -> bool:
+def _has_no_database(discovery: Discovered) -> bool:
     """Return whether planning found neither a SQL managed instance nor a SQL server.
 
     The result is False if the plan didn't search for them, or couldn't read everything.

@@ -32,6 +32,7 @@ from drengine.model.plan import Plan
 from drengine.model.plan_summary import PlannedDelivery, PlannedGate
 from drengine.model.run import TO_KIT
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.plan import as_discovered
 from drengine.runbook.in_words import role_in_words
 from drengine.runbook.plan_file import read_plan
 from drengine.shell import NextCommand, command
@@ -363,7 +364,7 @@ def _custodian_contacts(plan: Plan, folder: Path | None, now_ms: int) -> Iterato
     if folder is None:
         return
     register = read_register(folder)
-    domain: Any = plan.root.discovery.get("domain")
+    domain = as_discovered(plan.root.discovery).get("domain")
     thumbprints = domain.get("custodians", ()) if isinstance(domain, Mapping) else ()
     for thumbprint in thumbprints:
         custodian = register.current_enrolment(thumbprint, now_ms)

@@ -56,6 +56,7 @@ from drengine.model.forecast import (
     minutes,
 )
 from drengine.model.ids import region_key
+from drengine.model.shapes.plan import as_discovered
 from drengine.rules.placing import NO_RECORDED_TAGS
 from drengine.runbook.durations import parse_duration
 from drengine.text import one_line
@@ -511,9 +512,9 @@ def _largest_saving(
 
 def _instances_without_partner(situation: RecoverySituation, planned: Planned) -> Sequence[str]:
     """Return the instances in a lost region that can't be failed over, as far as that is known."""
-    lost_region: Any = planned.plan.root.discovery.get("lost") or {}
+    lost_region = as_discovered(planned.plan.root.discovery).get("lost")
     # The plan of a region failover lists the instances without a failover partner as "alone".
-    if "alone" in lost_region:
+    if lost_region and "alone" in lost_region:
         return list(lost_region["alone"])
     # A standby's takeover leaves the failover to a later run, so its plan doesn't say.
     newest = choose_inventory(situation.documents.inventories, None, None)

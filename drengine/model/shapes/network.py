@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from drengine.model.inventory import EndpointEntry
 
@@ -67,3 +67,15 @@ class PlannedNetwork(TypedDict):
     first_endpoints: NotRequired[list[str]]
     later_endpoints: NotRequired[list[str]]
     deletes_early: NotRequired[bool]
+
+
+NO_NETWORK: Final[PlannedNetwork] = {
+    "id": "",
+    "firewall": None,
+    "endpoints": [],
+    "replaced": {},
+    "left_out": [],
+    "left_to_people": "",
+    "endpoints_first": False,
+}
+"""Stands in for the result in a plan that doesn't have this discovery."""

@@ -45,7 +45,7 @@ class AbandonedHsm(TypedDict):
     """The HSM that an ended run left behind, as that run's journal proves it.
 
     Attributes:
-        domain: the SHA-256 of its security domain; empty if drengine uploaded none.
+        domain: the SHA-256 of its security domain; empty if that run uploaded none.
         administrators: those that the run asked for, and its own principal.
         run, ended: the id of that run, and how and when it ended.
     """
