@@ -63,7 +63,10 @@ def register(lab: Lab, spec: EstateSpec) -> None:
 
 
 def _add_scopes(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
-    """Register the subscriptions and resource groups of an estate."""
+    """Register the subscriptions and resource groups of an estate.
+
+    A secondary's own resource group is in its region, and all others are in the source HSM's.
+    """
     for subscription in spec.subscriptions:
         arm_scope.add_subscription(tx, subscription)
     groups = {
@@ -84,9 +87,15 @@ def _add_scopes(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
     if STANDBY in {name.lower() for name, _ in groups}:
         arm_scope.add_subscription(tx, SubscriptionSpec(STANDBY))
     groups.add((spec.standby_subscription, arm_scope.STANDBY_GROUP))
+    regions = {
+        (group.secondary_subscription, group.secondary_resource_group): group.secondary_location
+        for group in spec.groups
+        if group.secondary_resource_group != spec.resource_group
+    }
     for name, group in sorted(groups):
+        region = regions.get((name, group), spec.location)
         arm_scope.add_groups(
-            tx, [group], spec.location, arm_scope.subscription_id(main_subscription, name)
+            tx, [group], region, arm_scope.subscription_id(main_subscription, name)
         )
 
 

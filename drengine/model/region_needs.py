@@ -161,7 +161,8 @@ def _remedy(inventory: Inventory) -> str:
     )
     return (
         "In the HSM's subscription, create a resource group in your recovery region, and in it a"
-        f" user-assigned identity for the backups; 'recover' then prefers both: {assign_role}"
+        " user-assigned identity; 'recover' then prefers both. Give the identity this role, also on"
+        f" the account that takes the backups while the HSM's region is down: {assign_role}"
     )
 
 

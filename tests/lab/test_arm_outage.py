@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 HSMS = "Microsoft.KeyVault/managedHSMs"
 IDENTITIES = "Microsoft.ManagedIdentity/userAssignedIdentities"
 INSTANCES = "Microsoft.Sql/managedInstances"
+VERSIONS = {"Microsoft.ManagedIdentity": "2024-11-30", "Microsoft.Sql": "2025-01-01"}
 
 
 def lose_region(start_lab: Any, **settings: Any) -> Iterator[Any]:
@@ -48,8 +49,7 @@ def path(lab: Any, resource: str, group: str = "contoso-dr") -> str:
 
 
 def send(lab: Any, method: str, arm_path: str, body: Any = None) -> tuple[int, Any]:
-    is_identity = IDENTITIES in arm_path
-    version = "2024-11-30" if is_identity else "2025-01-01" if ".Sql/" in arm_path else "2023-07-01"
+    version = VERSIONS.get(arm_path.rpartition("/providers/")[2].partition("/")[0], "2023-07-01")
     url = f"https://management.azure.com{arm_path}?api-version={version}"
     status, _, document = lab.call(method, url, body)
     return status, document
