@@ -1,7 +1,7 @@
-# Drills under the other values of the lab's open questions; too long for `make test-all`.
+# Every value of the lab's open settings, of which CI plays a sample; PYTEST_ARGS="-k quota" for some.
 .PHONY: drills
 drills: $(READY)
-	@DRENGINE_DRILLS=1 $(BIN)/pytest -q tests/lab/test_drill.py
+	@DRENGINE_DRILLS=1 $(BIN)/pytest -q -n $(JOBS) --dist load tests/campaigns/plays tests/lab/test_drill.py $(PYTEST_ARGS)
 
 # Every runbook from its situation to verified evidence, and with what can go wrong.
 .PHONY: situations

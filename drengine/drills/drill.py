@@ -132,6 +132,18 @@ def in_estate(request: DrillRequest, file: Path) -> DrillRequest:
     return replace(request, estate=estate_file.spec, settings=settings, faults=estate_file.faults)
 
 
+def keeps_databases_online(request: DrillRequest) -> bool:
+    """Whether the databases stay online for many hours after the drill's HSM is purged.
+
+    They do if its name stops resolving, because SQL then waits for the end of an outage.
+    """
+    settings = Settings(**(request.settings or {}))
+    situation = SITUATIONS.get(request.runbook)
+    if situation is None or situation.disaster != "purge" or settings.unknown_hsm != "no-name":
+        return False
+    return (settings.outage_buffer + 2 * settings.check_cycle) * 1000 > _LONGEST_UNNOTICED_MS
+
+
 @dataclass(frozen=True, slots=True)
 class KeysBack:
     """When the databases actually got their keys back; the plan estimates this as "keys back".
@@ -373,7 +385,8 @@ class _Stage:
     def prepare(self) -> None:
         """Take the inventory, cause the disaster, and wait until the databases are inaccessible.
 
-        If the drill's situation names no disaster, only the inventory is taken.
+        If the drill's situation names no disaster, only the inventory is taken. Databases that stay
+        online for many hours aren't waited for.
         """
         say, source = self._watching.say, str(self._lab["source_hsm"]["name"])
         self._watching.detail(f"Taking the inventory of {source} …")
@@ -388,8 +401,12 @@ class _Stage:
         situation = SITUATIONS[self._request.runbook]
         if situation.disaster:
             commands.disaster(self._home, situation.disaster)
-            say(f"Disaster: {source} {situation.happened}. Waiting for the databases …")
-            self._await_inaccessible()
+            disaster = f"Disaster: {source} {situation.happened}."
+            if keeps_databases_online(self._request):
+                say(f"{disaster} SQL takes that for an outage, so the databases stay online.")
+            else:
+                say(f"{disaster} Waiting for the databases …")
+                self._await_inaccessible()
 
     def recover(self, show: Callable[[RunId], None]) -> _EndedRun:
         """Plan and run the drill's runbook.
@@ -423,13 +440,21 @@ class _Stage:
             *("--inputs", inputs, "--out", str(plan)),
             seconds=_CHILD_SECONDS,
         )
-        planned = Plan.from_json(json.loads(plan.read_bytes()))
-        run = planned.run_id
-        self._watching.detail(f"Run {run}:")
+        return self._run(plan, show)
+
+    def _run(self, plan: Path, show: Callable[[RunId], None]) -> _EndedRun:
+        """Run a plan with simulated people, until the run's command ends."""
         arguments = ["run", str(plan), "--wait", "--initiator", "simulated:operator:drill"]
         arguments += ["--approvers", str(self._trust)]
         if self._request.tsa:
             arguments += ["--tsa", self._request.tsa]
+        return self._drive(arguments, plan, show)
+
+    def _drive(self, arguments: list[str], plan: Path, show: Callable[[RunId], None]) -> _EndedRun:
+        """Execute a command that drives the run of `plan`, and play its people and its time."""
+        planned = Plan.from_json(json.loads(plan.read_bytes()))
+        run = planned.run_id
+        self._watching.detail(f"Run {run}:")
         self._engine.begin(*arguments, takes_turns=True)
         with self._runs.open() as store:
             while self._request.serve and not store.exists(run):

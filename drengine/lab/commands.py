@@ -371,6 +371,11 @@ def clear_faults(home: Path) -> int:
     return int(_send_control_request(home, "DELETE", "/faults", {})["cleared"])
 
 
+def reached_settings(home: Path) -> set[str]:
+    """Return the open settings that have decided something since the lab's server started."""
+    return set(_send_control_request(home, "GET", "/reached", {})["settings"])
+
+
 def effects(home: Path, after: int = 0) -> dict[str, int]:
     """Count the changes in the call log after row number `after`, by `"EFFECT TARGET"`.
 

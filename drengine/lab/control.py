@@ -23,6 +23,10 @@ def _get_effects(call: LabCall) -> Response:
     return json_response(200, {"effects": call.tx.count_effects(_parse_after(call))})
 
 
+def _list_reached(call: LabCall) -> Response:
+    return json_response(200, {"settings": sorted(call.lab.reached.copy())})
+
+
 def _list_faults(call: LabCall) -> Response:
     return json_response(200, {"faults": call.lab.faults.rules()})
 
@@ -124,6 +128,7 @@ ROUTES: Final[tuple[Route, ...]] = tuple(
         ("POST", "/clock", _set_clock),
         ("GET", "/log", _get_log),
         ("GET", "/effects", _get_effects),
+        ("GET", "/reached", _list_reached),
         ("POST", "/disaster", _cause_disaster),
         ("GET", "/faults", _list_faults),
         ("POST", "/faults", _add_fault),

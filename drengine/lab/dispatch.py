@@ -94,9 +94,10 @@ class Dispatcher:
         if not host.endswith(f".{HSM_ZONE}"):
             return True
         with self._lab.store.transaction() as tx:
-            if self._lab.settings.unknown_hsm == "no-name":
-                name = host.removesuffix(f".{HSM_ZONE}").rpartition(".")[2]
-                if tx.get("hsm", name) is None:
+            name = host.removesuffix(f".{HSM_ZONE}").rpartition(".")[2]
+            if tx.get("hsm", name) is None:
+                self._lab.reached.add("unknown_hsm")
+                if self._lab.settings.unknown_hsm == "no-name":
                     return False
             return regions.serving_region(tx, host) is not None
 
@@ -234,6 +235,7 @@ class Dispatcher:
                 return  # the storage service checks a SAS or a shared key itself
             raise self._build_challenge(route, request)
         if route.auth == "hsm":
+            self._lab.reached.add("hsm_api_versions")
             request_checks.require_known_hsm_version(self._lab.settings, request)
         elif route.auth == "arm":
             if principal.kind != "operator":

@@ -50,6 +50,10 @@ class Lab:
     keys: KeyPool
     faults: FaultBook
     tenant: str
+    reached: set[str] = field(default_factory=set)
+    """The open settings that have decided something since the server started. A service adds one
+    where its question arises, whichever value it has. It isn't in the store, because a refusal
+    rolls its transaction back."""
 
     def token_for_identity(self, principal_id: str, audience: str) -> str:
         """Return a managed identity's bearer token, for a service that calls another one."""

@@ -1,7 +1,8 @@
 """The lab's settings: durations, and each behaviour that Microsoft doesn't document.
 
 Durations are in virtual seconds. A field marked *open* is about behaviour of the real service that
-is unknown; a careful client must work with each of its values.
+is unknown; a careful client must work with each of its values. The service that reads such a field
+adds it to `Lab.reached`, and `tests/campaigns/plays` needs a scenario for it.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ class Settings:
     """Restoring a security domain after its upload."""
     sd_download: float = 85
     """Confirming the first download of a security domain."""
-    backup: float = 10
-    """A full backup."""
-    restore: float = 30
-    """A full restore."""
+    backup: float = 46
+    """A full backup, as recorded for a nearly empty HSM. One with many keys takes longer."""
+    restore: float = 48
+    """A full restore, from the same recording."""
     selective_restore: float = 23
     """Restoring one key from a full backup."""
     update_hsm: float = 240
@@ -182,7 +183,8 @@ class Settings:
     put_while_busy: Literal[409, 202] = 409
     """*open* Changing an HSM that is being changed: refused, or taken as the same operation."""
     unknown_hsm: Literal["not-found", "no-name"] = "not-found"
-    """An HSM name that does not exist: 404, or a name that does not resolve (proxy: 502)."""
+    """*open* An HSM name that does not exist: 404, or a name that does not resolve (proxy: 502).
+    SQL takes the latter for an outage."""
     user_delegation_sas: Literal["accept", "refuse"] = "accept"
     """Whether the storage takes a SAS that a user's sign-in made; an account's policy can refuse
     one that lasts long, or is bound to no user."""
@@ -191,15 +193,17 @@ class Settings:
     restore_in_two_regions: Literal["accept", "refuse"] = "accept"
     """*open* A full restore of an HSM that is extended to a second region."""
     backup_age_rule: Literal["any", "within-30-minutes", "at-least-30-minutes"] = "any"
-    """*open* How old the destination's backup may, or must, be at a restore."""
+    """*open* How old the destination's backup may be at a restore. A recording rules out
+    `at-least-30-minutes`: Azure accepted a restore 25 seconds after the backup."""
     writes_when_primary_lost: Literal["accept", "refuse"] = "accept"
-    """*open* Whether a second region takes key writes while the primary region is lost."""
+    """Whether a second region takes key writes while the primary region is lost; documented is
+    that it does."""
     undelete_mode: Literal["Recover", "any-case"] = "Recover"
     """*open* Which `createMode` brings a deleted HSM back: `Recover` only, or `recover` too."""
     protect_before_activation: Literal["accept", "refuse"] = "accept"
     """*open* Switching purge protection on for an HSM that has no security domain yet."""
     purge_status: Literal["ends", "runs-on"] = "ends"
-    """*open* Whether the status of a purge says that it has ended, or for ever that it runs."""
+    """Whether the status of a purge ever says that it has ended; it does in four recordings."""
     activation_lag: float = 0
     """*open* After this, Resource Manager shows that an HSM is active. The Azure CLI's recordings
     put it between 3 seconds and 4 minutes (`test_keyvault_hsm_mgmt`, December 2023)."""
@@ -253,6 +257,9 @@ class Settings:
     recorded is only that `operationName` says `managedServers/databases/write`."""
     protector_put_when_inaccessible: Literal["accept", "CMKOperationNotAllowed"] = "accept"
     """*open* Setting the protector of an instance with inaccessible databases."""
+    key_linked_after_loss: Literal["accept", "refuse"] = "accept"
+    """*open* Whether an inaccessible database can be opened with a key of the same material that
+    was linked after it became inaccessible. A rebuild under a new name depends on this."""
     late_heal_drops: Literal["nothing", "group-and-tags", "group-tags-and-history"] = (
         "group-tags-and-history"
     )

@@ -27,46 +27,6 @@ STATUS = re.compile(r"/pending$|operation(results|status|s)?/", re.IGNORECASE)
 ONCE = ("hsm.create", "hsm.domain.upload", "hsm.restore")
 
 
-OTHER_VALUES = (
-    "protector_put_when_inaccessible=CMKOperationNotAllowed",
-    "fog_forced_with_inaccessible=refuse",
-    "backup_age_rule=within-30-minutes",
-    "writes_when_primary_lost=refuse",
-    "quota_counts_deleted=true",
-    "transfer_key_on_reget=new",
-    "restore_without_backup=fail",
-    "restoring_refusal=403",
-    "not_activated_refusal=503",
-    "restore_failed_error=null",
-    "put_while_busy=202",
-    "upload_on_active=400",
-    "restore_busy_status=429",
-    "unknown_hsm=no-name",
-    "outage_buffer=0",  # a name that does not resolve is an outage, and SQL waits a day for its end
-)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(400)
-@pytest.mark.skipif(not os.environ.get("DRENGINE_DRILLS"), reason="make drills runs it")
-@pytest.mark.parametrize("values", [OTHER_VALUES, ("late_heal_drops=group-tags-and-history",)])
-def test_the_drill_recovers_under_the_other_value_of_each_open_question(
-    tmp_path: Path, values: tuple[str, ...]
-) -> None:
-    """Many at once; in faulty runs, and by seed, they are the campaign of `make faults`."""
-    words = [word for value in values for word in ("--set", value)]
-    done = subprocess.run(
-        launcher.command("drill", "--out", "evidence", *words),
-        cwd=tmp_path,
-        env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout[-3000:] + done.stderr
-    assert "recovered in" in done.stdout
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(300)  # 20 s when nobody else uses the machine
 def test_the_drill_recovers_everything_and_its_evidence_verifies(tmp_path: Path) -> None:
@@ -277,7 +237,7 @@ def test_a_restore_refused_for_a_young_backup_is_tried_again_until_that_is_old_e
     done = subprocess.run(
         [
             *launcher.command("drill", "--out", "evidence"),
-            *("--set", "backup_age_rule=at-least-30-minutes", "--verbose"),
+            *("--set", "backup_age_rule=at-least-30-minutes"),
         ],
         cwd=tmp_path,
         env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)},
@@ -286,5 +246,5 @@ def test_a_restore_refused_for_a_young_backup_is_tried_again_until_that_is_old_e
         check=False,
     )
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr
-    assert "30 minutes before a restore" in done.stdout
-    assert "the restore is tried again by itself" in done.stdout
+    assert done.stdout.count("Refused, and retried") == 1
+    assert "not 30 minutes old yet" in " ".join(done.stdout.split())

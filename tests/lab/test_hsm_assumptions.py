@@ -22,10 +22,12 @@ def test_a_backup_folder_has_the_letter_case_of_the_setting(case: str, name: str
     ("settings", "tags"), [(Settings(), {"a": "b"}), (Settings(deleted_hsm_tags="dropped"), {})]
 )
 def test_a_deleted_hsm_has_its_tags_unless_they_are_dropped(settings: Settings, tags: Any) -> None:
-    call: Any = SimpleNamespace(match={"subscription": "s"}, lab=SimpleNamespace(settings=settings))
+    lab = SimpleNamespace(settings=settings, reached=set())
+    call: Any = SimpleNamespace(match={"subscription": "s"}, lab=lab)
     was = {"id": "/h", "name": "h", "location": "uksouth", "properties": {}, "tags": {"a": "b"}}
     shown = hsm._render_deleted(call, {"resource": was, "deleted_ms": 0, "purge_ms": 1})
     assert shown["properties"]["tags"] == tags
+    assert lab.reached == {"deleted_hsm_tags"}
 
 
 def test_resource_manager_shows_an_activation_only_after_the_lag() -> None:

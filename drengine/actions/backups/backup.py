@@ -280,37 +280,54 @@ def check_backup_age(ctx: StepContext) -> Stale | None:
         return None
     if ctx.refused < ctx.sends:
         return None  # a request that wasn't refused may still be running
-    is_waiting_for_age = ctx.intent_at_ms is not None and ctx.last_code not in _UNRELATED_CODES
-    max_age_ms = _MAX_AGE_WHILE_WAITING_MS if is_waiting_for_age else _FRESH_MS
+    max_age_ms = _MAX_AGE_WHILE_WAITING_MS if _is_waiting_for_age(ctx, taken_ms) else _FRESH_MS
     if ctx.now_ms - taken_ms < max_age_ms:
         return None
     return Stale(f"the target was last backed up at {utc_seconds(taken_ms)}: it is backed up again")
 
 
-async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
-    """Add a hint to a refused restore's error if the target's backup may be too young.
+def _is_waiting_for_age(ctx: StepContext, taken_ms: int) -> bool:
+    """Whether the last restore may have been refused because the backup was too young.
 
-    If this run renews that backup itself, the error is also made transient, so that the restore is
-    sent again when the backup is old enough.
+    A refusal after the retries rules that out. The backup may then be too old instead.
     """
-    folder_times = [folder_time_ms(folder) or 0 for folder in await folders_if_listed(ctx, 0) or ()]
+    if ctx.intent_at_ms is None or ctx.last_code in _UNRELATED_CODES:
+        return False
+    return ctx.intent_at_ms - taken_ms < _REQUIRED_BACKUP_AGE_MS + _BACKUP_AGE_MARGIN_MS
+
+
+async def _explain_refusal(ctx: StepContext, error: AzureError) -> None:
+    """Add a hint to a restore's refusal, if it can't be ruled out that the backup is too young.
+
+    If this run renews the target's backup itself, the error is also made transient, so that the
+    restore is sent again until that backup is old enough. Recordings make that cause unlikely, so
+    the hint sends people to Azure's own message instead of letting them wait.
+    """
     renewed_ms = _pre_restore_backup_ms(ctx)
-    old_enough_ms = (renewed_ms or max(folder_times, default=0)) + _REQUIRED_BACKUP_AGE_MS
+    old_enough_ms = (renewed_ms or await _newest_folder_ms(ctx)) + _REQUIRED_BACKUP_AGE_MS
+    retry_until_ms = old_enough_ms + _BACKUP_AGE_MARGIN_MS
     may_retry = renewed_ms and error.service_code not in _UNRELATED_CODES
-    if old_enough_ms > ctx.now_ms:
-        if may_retry:
-            next_step = "the restore is tried again by itself"
-        else:
-            next_step = command("drengine resume {}", ctx.root)
-        error.hint = (
-            "The documents ask for a backup of the target 30 minutes before a restore, and its"
-            " newest is younger. If the refusal is about that: after"
-            f" {utc_seconds(old_enough_ms)}, {next_step}"
-        )
-    if may_retry and ctx.now_ms < old_enough_ms + _BACKUP_AGE_MARGIN_MS:
+    if may_retry and ctx.now_ms < retry_until_ms:
         error.transient = True
         error.retry_after_seconds = max(old_enough_ms - ctx.now_ms, MINUTE_MS) / 1000
         error.patience_seconds = (_REQUIRED_BACKUP_AGE_MS + _BACKUP_AGE_MARGIN_MS) / 1000
+        if_too_young = f"the restore is retried until {utc_seconds(retry_until_ms)}"
+    elif ctx.now_ms < old_enough_ms:
+        if_too_young = f"resume after {utc_seconds(old_enough_ms)}"
+    else:
+        return
+    error.hint = (
+        "Check Azure's message for the cause now. Microsoft's documentation asks for a backup of"
+        " the target 30 minutes before a restore, although Azure has accepted newer ones. In case"
+        f" that is the cause, {if_too_young}. If you have removed another cause, stop the run if"
+        " it is still waiting, then: " + command("drengine resume {}", ctx.root)
+    )
+
+
+async def _newest_folder_ms(ctx: StepContext) -> int:
+    """Return when the target's newest backup began; 0 if there is none, or it can't be listed."""
+    folders = await folders_if_listed(ctx, 0) or ()
+    return max((folder_time_ms(folder) or 0 for folder in folders), default=0)
 
 
 class RestoreHsm(OfOneHsm):
@@ -531,7 +548,7 @@ BACKUP = BackupTarget(
         poll_ms=5_000,
         settle_ms=60_000,
         expected_ms=60_000,
-        expected_source="recorded: 8 to 11 s with few keys",
+        expected_source="recorded: 8 to 46 s with few keys",
         shortest_ms=0,
         needs=Needs(("target_hsm", "resource_group", "container_url")),
         reads=("own_target", "storage_sas", "target_container_url"),
@@ -588,7 +605,7 @@ RESTORE = RestoreTarget(
         timeout_ms=10_800_000,
         brings_key_back=True,
         expected_ms=300_000,
-        expected_source="recorded: 7 to 47 s with few keys; grows with the number of keys",
+        expected_source="recorded: 7 to 48 s with few keys; grows with the number of keys",
         shortest_ms=7_000,
         recovers=True,
         irreversible=Irreversible(

@@ -32,6 +32,7 @@ from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_id, region_key
 from drengine.model.inventory import HsmEntry
 from drengine.model.resources import Change, Next
+from drengine.model.run import StepStatus
 from drengine.model.shapes.network import Firewall, NetworkAcls
 from drengine.shell import command, subscription_option
 
@@ -166,7 +167,23 @@ async def _rules_to_set(ctx: StepContext, hsm: HsmResource) -> dict[str, Any]:
     if planned_network(ctx).get("firewall") and needs_endpoint(ctx) and not has_endpoints:
         # Keep the current rules: someone may have added one to let the instances in.
         return dict(recorded_rules(hsm_entry(hsm)))
+    if _was_opened_for_instances(ctx, hsm) and not has_endpoints:
+        return _final_rules(ctx)
     return _choose_rules(ctx, _final_rules(ctx), has_endpoint=has_endpoints)
+
+
+def _was_opened_for_instances(ctx: StepContext, hsm: HsmResource) -> bool:
+    """Whether someone replaced the firewall for `operator_addresses` with the source's rules.
+
+    That is the remedy if instances aren't admitted as trusted services. Closing the firewall again
+    would cut them off after the run has verified their databases.
+    """
+    if not ctx.inputs.get("operator_addresses") or not ctx.inputs.get("protects_sql"):
+        return False
+    adoption = ctx.by_action.get("hsm.adopt")
+    if adoption is not None and adoption.status is StepStatus.SUCCEEDED:
+        return False  # another run created it, perhaps without a firewall
+    return not _differences(hsm, _final_rules(ctx))
 
 
 async def _has_endpoints(ctx: StepContext, hsm: HsmResource) -> bool:
@@ -423,7 +440,7 @@ NETWORK = ConfigureNetwork(
         title="Set the target's network rules as before",
         recovers=True,
         needs=Needs(("target_hsm", "resource_group", "inventory")),
-        reads=("hsm.network", "operator_addresses", "own_target"),
+        reads=("hsm.network", "operator_addresses", "own_target", "protects_sql"),
     )
 )
 

@@ -31,6 +31,7 @@ from drengine.actions.key_use.instances import (
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.step_instance import member_of
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import key_parts, keys_of
 from drengine.actions.lookup.target_keys import NOT_THERE, TargetKeys
 from drengine.actions.sql.group_history import fail_back_hint, former_roles
@@ -39,6 +40,8 @@ from drengine.actions.sql.protectors import (
     GROUP_INPUT,
     OLD_API_REASON,
     REVALIDATE_IN_PORTAL,
+    advise_on_refused_key,
+    may_refuse_key,
     start_revalidation,
 )
 from drengine.errors import AzureError, GuardError, Waiting
@@ -338,7 +341,17 @@ async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
     fail_back = await fail_back_hint(ctx, ctx.values["group"], instance, code)
     if missing := await _find_missing_access(ctx, instance):
         return f"{missing.cause}. Azure says: ", f"{missing.hint}\n{fail_back}".strip()
-    return "", fail_back
+    return "", fail_back or await _advise_if_switched(ctx, instance, code)
+
+
+async def _advise_if_switched(ctx: StepContext, instance: str, code: str) -> str:
+    """Return the advice for a refused key if the instance was switched to another HSM, or empty."""
+    if not ctx.inputs.get("source_hsm") or not may_refuse_key(code):
+        return ""
+    protector, _ = await try_read(ctx.cloud.sql.protector(instance))
+    if protector is None or ctx.source.holds(protector.uri) or not ctx.target.holds(protector.uri):
+        return ""
+    return advise_on_refused_key(ctx, instance)
 
 
 async def _members_that_may_stay_inaccessible(ctx: StepContext) -> frozenset[str]:
@@ -540,7 +553,7 @@ REEVALUATE = Reevaluate(
         expected_source="planning value; Business Critical takes longer (restore path)",
         may_be_delegated=True,
         recovers=True,
-        reads=("autoheal_window", "incident_at", "inventory", "target_hsm"),
+        reads=("autoheal_window", "incident_at", "inventory", "source_hsm", "target_hsm"),
         permissions=Permissions(
             instances=("Microsoft.Sql/managedInstances/reevaluateInaccessibleDatabaseState/action",)
         ),

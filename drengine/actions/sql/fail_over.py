@@ -23,7 +23,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.key_use.instances import PRIMARY, as_instance, short_name
-from drengine.actions.sql.protectors import GROUP_INPUT
+from drengine.actions.sql.protectors import GROUP_INPUT, list_backups_command
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import (
@@ -40,6 +40,7 @@ from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.shell import command
 
+_INACCESSIBLE_CODE: Final = "ManagedInstanceContainsInaccessibleDatabases"
 _ALREADY_PRIMARY_CODES: Final = frozenset(
     {"InstanceFailoverGroupFailoverRequestOnPrimary", "InstanceFailoverGroupNotSecondary"}
 )
@@ -130,6 +131,17 @@ async def observe_failover(ctx: StepContext) -> dict[str, Any]:
     }
 
 
+def _advise_on_inaccessible(ctx: StepContext, primary: str) -> str:
+    """Return what to do if Azure refuses a forced failover because of inaccessible databases."""
+    resume = command("drengine resume {}", ctx.root)
+    return (
+        f"If you can still reach that instance, give its databases their key, then: {resume}\n"
+        "If it is in the lost region, open a support request. Meanwhile, you can restore its"
+        " databases (az sql midb recover) to another instance that has their key. To list their"
+        f" backups: {list_backups_command(primary)}"
+    )
+
+
 class FailOver(Action):
     """Make the instance in a region the primary of its failover group.
 
@@ -185,6 +197,8 @@ class FailOver(Action):
         except AzureError as error:
             if error.service_code in _ALREADY_PRIMARY_CODES:
                 return _failover_outputs(ctx)
+            if error.service_code == _INACCESSIBLE_CODE and data_loss:
+                error.hint = _advise_on_inaccessible(ctx, view.primary)
             raise
         return operation or _failover_outputs(ctx)
 

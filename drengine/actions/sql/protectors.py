@@ -50,7 +50,9 @@ from drengine.model.cloud import (
     OperationStatus,
     Protector,
 )
+from drengine.model.fail_back import ROLE_MISMATCH
 from drengine.model.findings import Finding, block, ok, warn
+from drengine.model.ids import group_of
 from drengine.model.times import MINUTE_MS
 from drengine.shell import command, subscription_option
 
@@ -61,6 +63,10 @@ _KEY_STATE_CODES: Final = (
     "AzureKeyVaultInvalidExpirationDate",
     "AzureKeyVaultKeyDisabled",
 )
+_KEY_ACCESS_PREFIXES: Final = ("Akv", "AzureKeyVault", "Umi")
+"""How the error codes begin that name a problem with a key, a role or the network."""
+_OTHER_CAUSES: Final = (ROLE_MISMATCH, "OperationTimedOut", "InternalServerError")
+_BAD_REQUEST: Final = 400
 _SENDS_UNTIL_REVALIDATED: Final = 2
 """The number of requests after one refused switch and one revalidation of the databases."""
 
@@ -93,6 +99,38 @@ async def start_revalidation(
         if error.transient or not copies:
             raise
         return {}
+
+
+def list_backups_command(instance: str) -> str:
+    """Return the az command that lists the geo-backups of an instance's databases."""
+    text = "az sql recoverable-midb list -g {} --instance-name {}"
+    return command(text, group_of(instance), short_name(instance))
+
+
+def may_refuse_key(code: str) -> bool:
+    """Whether a revalidation's error code may mean that SQL refuses a key which is in order."""
+    return code not in _OTHER_CAUSES and not code.startswith(_KEY_ACCESS_PREFIXES)
+
+
+def advise_on_refused_key(ctx: StepContext, instance: str) -> str:
+    """Return what to do if an instance doesn't open its inaccessible databases with a new key URI.
+
+    Every switch after a loss assumes that it does, which no recording of Azure shows. The old URI
+    and a restore don't depend on that.
+    """
+    name, source, target = short_name(instance), ctx.source.name, ctx.target.name
+    rebuild = command(
+        "drengine cancel {} --reason TEXT   Then: drengine recover --input target_hsm={}",
+        ctx.root,
+        source,
+    )
+    return (
+        f"{name} didn't open its inaccessible databases with the key on {target}. SQL may refuse a"
+        f" key that was linked after the loss, and accept only the key on {source}.\n"
+        f"If the name {source} is free, rebuild the HSM under it: {rebuild}\n"
+        f"Otherwise, restore the databases (az sql midb recover) to an instance that has the key on"
+        f" {target}. To list their backups: {list_backups_command(instance)}"
+    )
 
 
 class ReadRoles(Action):
@@ -272,6 +310,8 @@ class SetProtector(Action):
                 name,
                 ctx.root,
             )
+            if ctx.cloud.sql.tries_keys():  # so their revalidations haven't helped
+                advice += f"\n{advise_on_refused_key(ctx, instance)}"
             raise GuardError(
                 f"{name} accepts no new protector while databases are"
                 f" inaccessible, and these stayed inaccessible: {ctx.sends} requests were sent,"
@@ -310,17 +350,33 @@ class SetProtector(Action):
             return await ctx.cloud.sql.put_key(instance, instance_key_name(link), link)
         was_refused = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
         if was_refused and ctx.cloud.sql.tries_keys():
-            return await start_revalidation(ctx, instance, copies=_is_for_secondary(ctx))
+            try:
+                return await start_revalidation(ctx, instance, copies=_is_for_secondary(ctx))
+            except AzureError as error:
+                if error.status == _BAD_REQUEST and may_refuse_key(error.service_code):
+                    error.hint = advise_on_refused_key(ctx, instance)
+                raise
         return await ctx.cloud.sql.put_protector(instance, instance_key_name(newest))
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
-        """Poll the operation. A failed revalidation on a secondary counts as success."""
+        """Poll the operation. A failed revalidation on a secondary counts as success.
+
+        On a primary, it means that SQL has refused the new key for the switch and for the
+        databases, so the failure gets a hint on the other ways to recover them.
+        """
         status = await ctx.cloud.operations.poll(operation)
         # After this error code, `start` sends a revalidation instead of the switch.
-        may_fail = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE and _is_for_secondary(ctx)
-        if status.state is OperationState.FAILED and may_fail:
+        is_revalidation = ctx.last_code == _NOT_ALLOWED_WHILE_INACCESSIBLE
+        if status.state is not OperationState.FAILED or not is_revalidation:
+            return status
+        if _is_for_secondary(ctx):
             return replace(status, state=OperationState.SUCCEEDED)
-        return status
+        if not may_refuse_key(status.error_code):
+            return status
+        instance, _ = await try_read(instance_of(ctx))
+        if instance is None:
+            return status
+        return replace(status, hint=advise_on_refused_key(ctx, instance))
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Pass if the protector is on the target HSM, or if there is nothing to switch.

@@ -13,13 +13,14 @@ from typing import Any, Final
 
 from drengine.app.status.checklist import DONE
 from drengine.app.status.view import RunView, step_name
-from drengine.engine.core.retry import current_outage
+from drengine.engine.core.retry import current_outage, resume_hint
 from drengine.evidence.facts.purpose import CREATES_HSM
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject
 from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.incident import NOTED
+from drengine.model.recorded_text import is_delegated, is_fail_back, is_role_assignment
 from drengine.model.records import Record, Signal
 from drengine.model.run import (
     LEFT_OUT,
@@ -89,16 +90,35 @@ def not_begun_lines(view: RunView) -> list[str]:
 
 
 def child_failure_lines(view: RunView) -> list[str]:
-    """Return the errors that stopped child runs; their parent only records that they stopped."""
-    lines = [
-        f"✗ {step_name(state.run, step.id)}: {shorten(why_stuck(step), 400)}"
+    """Return the errors that stopped child runs; their parent only records that they stopped.
+
+    Each is followed by its advice, unless that only says to resume.
+    """
+    failures = [
+        (state.run, step)
         for state, step in view.steps_of_open_runs
         if "/" in state.run and step.status.is_stuck and step.error
     ]
-    omitted = len(lines) - _MOST_FAILURES
-    if omitted <= 0:
-        return lines
-    return [*lines[:_MOST_FAILURES], f"✗ and {omitted} more like these"]
+    lines = []
+    for run, step in failures[:_MOST_FAILURES]:
+        lines.append(f"✗ {step_name(run, step.id)}: {shorten(why_stuck(step), 400)}")
+        lines += [f"  → {one_line(advice)}" for advice in _further_advice(run, step)]
+    omitted = len(failures) - _MOST_FAILURES
+    if omitted > 0:
+        lines.append(f"✗ and {omitted} more like these")
+    return lines
+
+
+def _further_advice(run: RunId, step: StepState) -> list[str]:
+    """Return the lines of a step's hint that the run's next commands don't already show."""
+    hint = str((step.error or {}).get("hint", ""))
+    if hint.startswith(resume_hint(run)):
+        return []
+    return [
+        line
+        for line in hint.splitlines()
+        if not (is_fail_back(line) or is_role_assignment(line) or is_delegated(line))
+    ]
 
 
 def left_out_text(step: StepState) -> str:

@@ -169,7 +169,10 @@ def drill_command(
         lab_settings = {**lab_settings, "create_hsm": drill.QUICK_CREATION_SECONDS}
         request = replace(request, settings=lab_settings)
     screen = DrillScreen(
-        verbose=verbose, has_rebuilt=name == FULL_RECOVERY, creates_quickly=creates_quickly
+        verbose=verbose,
+        has_rebuilt=name == FULL_RECOVERY,
+        creates_quickly=creates_quickly,
+        stays_online=drill.keeps_databases_online(request),
     )
     if quiet:
         watching = drill.DrillDisplay(

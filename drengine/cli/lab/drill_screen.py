@@ -31,12 +31,14 @@ from drengine.model.findings import format_count
 from drengine.model.records import Record, RecordType
 from drengine.model.run import RunState
 from drengine.shell import command
-from drengine.text import clock_ms, shorten, spell_ms
+from drengine.text import clock_ms, one_line, shorten, spell_ms
 
 _COLUMNS: Final = 100
 _PROGRESS_ROWS: Final = 18
 _ENDING_ROWS: Final = 20
 _REBUILD_BEGINS: Final = "The databases are inaccessible: the auto-heal window and the run begin"
+_REBUILD_BEGINS_ONLINE: Final = "The run begins while the databases are still online"
+_BAD_REQUEST: Final = 400
 
 
 class DrillScreen:
@@ -45,11 +47,18 @@ class DrillScreen:
     Parameters:
         has_rebuilt: whether the drill is the full recovery, which creates a new HSM.
         creates_quickly: whether the drill itself chose the shorter time for creating an HSM.
+        stays_online: whether the databases are still online when the run begins.
     """
 
     def __init__(
-        self, *, verbose: bool = False, has_rebuilt: bool = False, creates_quickly: bool = False
+        self,
+        *,
+        verbose: bool = False,
+        has_rebuilt: bool = False,
+        creates_quickly: bool = False,
+        stays_online: bool = False,
     ) -> None:
+        self._stays_online = stays_online
         self._verbose = verbose
         self._printed_rows = 0
         self._is_follow_up = False
@@ -81,6 +90,7 @@ class DrillScreen:
             return
         began_ms = clock.now_ms()
         printed_phases: set[str] = set()
+        printed_refusals: set[str] = set()
         has_shown_keys = is_follow_up
         # For a follow-up run, only the phases that don't succeed are printed.
         states_to_print = () if is_follow_up else ("done",)
@@ -95,7 +105,12 @@ class DrillScreen:
             nonlocal has_shown_keys
             is_first = state.run == view.root_run and record.type is RecordType.RUN_CREATED
             if is_first and self._has_rebuilt and not is_follow_up:
-                self._print_event(began_ms - view.started_ms(), _REBUILD_BEGINS)
+                text = _REBUILD_BEGINS_ONLINE if self._stays_online else _REBUILD_BEGINS
+                self._print_event(began_ms - view.started_ms(), text)
+            refusal = _retried_refusal(record)
+            if refusal and refusal not in printed_refusals:
+                printed_refusals.add(refusal)
+                self._print_event(record.at_ms - view.started_ms(), refusal)
             if not has_shown_keys:
                 key_access_ms = keys_back_at(view)
                 if key_access_ms:
@@ -210,6 +225,14 @@ class DrillScreen:
             evidence = bundle
         yield f"Report  {page}"
         yield command("Verify  {} verify {} --trust {}", program, evidence, bundle.parent / TRUST)
+
+
+def _retried_refusal(record: Record) -> str:
+    """Return a line for a request that Azure refused and that is retried for a time; else empty."""
+    error = record.body.get("error") or {}
+    if error.get("status") != _BAD_REQUEST or "patience_ms" not in error:
+        return ""
+    return one_line(f"Refused, and retried: {error['message']}")
 
 
 def _is_protected(follow_up: DrillResult) -> bool:

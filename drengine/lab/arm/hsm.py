@@ -154,14 +154,12 @@ def require_sku(sku: dict[str, Any], api_version: str) -> None:
 def _check_quota(call: LabCall, location: str) -> None:
     """Raise a 403 if the subscription's quota of HSMs in a region is used up."""
     settings = call.lab.settings
-    kinds = (hsms.HSM, hsms.DELETED) if settings.quota_counts_deleted else (hsms.HSM,)
-    count = 0
-    for kind in kinds:
-        for _, document in call.tx.find(kind):
-            resource = document["resource"]
-            is_in_subscription = scope.is_same_subscription(call.request.path, resource["id"])
-            if is_in_subscription and resource["location"] == location:
-                count += 1
+    count = _count_in_region(call, hsms.HSM, location)
+    with_deleted = count + _count_in_region(call, hsms.DELETED, location)
+    if count < settings.hsm_quota <= with_deleted:
+        call.lab.reached.add("quota_counts_deleted")
+    if settings.quota_counts_deleted:
+        count = with_deleted
     if count >= settings.hsm_quota:
         raise LabFault(
             403,
@@ -169,6 +167,16 @@ def _check_quota(call: LabCall, location: str) -> None:
             f"The subscription has {count} Managed HSMs in {location}; its quota there is "
             f"{settings.hsm_quota}.",
         )
+
+
+def _count_in_region(call: LabCall, kind: str, location: str) -> int:
+    """Return how many HSMs, or deleted HSMs, the request's subscription has in a region."""
+    resources = [document["resource"] for _, document in call.tx.find(kind)]
+    return sum(
+        scope.is_same_subscription(call.request.path, resource["id"])
+        for resource in resources
+        if resource["location"] == location
+    )
 
 
 def _require_assignable(call: LabCall, body: dict[str, Any], location: str) -> None:
@@ -222,8 +230,10 @@ def _check_purge_protection(call: LabCall, resource: dict[str, Any], body: dict[
     hsm = call.tx.get(state.HSM, resource["name"].lower())
     is_requested = (body.get("properties") or {}).get("enablePurgeProtection") is True
     is_new = is_requested and not resource["properties"]["enablePurgeProtection"]
-    refuses = call.lab.settings.protect_before_activation == "refuse"
-    if refuses and is_new and hsm is not None and hsm["phase"] == state.NOT_ACTIVATED:
+    if not is_new or hsm is None or hsm["phase"] != state.NOT_ACTIVATED:
+        return
+    call.lab.reached.add("protect_before_activation")
+    if call.lab.settings.protect_before_activation == "refuse":
         raise LabFault(400, "400", "The Managed HSM is not activated.")
 
 
@@ -233,6 +243,8 @@ def _respond_while_busy(call: LabCall, document: dict[str, Any]) -> Response:
     The setting `put_while_busy` decides.
     """
     running = call.tx.get(RUNNING, document["resource"]["name"].lower())
+    if running is not None:
+        call.lab.reached.add("put_while_busy")
     if call.lab.settings.put_while_busy == 409 or running is None:  # noqa: PLR2004 - a setting
         raise LabFault(409, "409", "Another operation on this Managed HSM is in progress.")
     return _accepted_response(call, running["operation"], document["resource"]["location"])
@@ -241,8 +253,10 @@ def _respond_while_busy(call: LabCall, document: dict[str, Any]) -> Response:
 def _is_recovery(call: LabCall, body: dict[str, Any]) -> bool:
     """Return whether the `createMode` of a PUT asks to recover a soft-deleted HSM."""
     mode = str((body.get("properties") or {}).get("createMode") or "")
-    any_case = call.lab.settings.undelete_mode == "any-case"
-    return mode == "Recover" or (any_case and mode.lower() == "recover")
+    if mode.lower() != "recover":
+        return False
+    call.lab.reached.add("undelete_mode")
+    return call.lab.settings.undelete_mode in ("any-case", mode)
 
 
 def _recover(call: LabCall, body: dict[str, Any]) -> Response:
@@ -310,6 +324,8 @@ def _require_deleted(call: LabCall) -> dict[str, Any]:
 
 def _render_deleted(call: LabCall, deleted: dict[str, Any]) -> dict[str, Any]:
     resource = hsms.render_deleted(call.match["subscription"], deleted)
+    if resource["properties"].get("tags"):
+        call.lab.reached.add("deleted_hsm_tags")
     if call.lab.settings.deleted_hsm_tags == "dropped":
         resource["properties"]["tags"] = {}
     return resource

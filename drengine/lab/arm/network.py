@@ -219,7 +219,10 @@ def find_conflict_error(call: LabCall, body: Doc) -> Doc | None:
     """
     target = _target_id(body["properties"])
     is_busy = _require_target(call.tx, target).get("state", "Succeeded") != "Succeeded"
-    if not is_busy or call.lab.settings.put_while_busy != 409:  # noqa: PLR2004 - a setting
+    if not is_busy:
+        return None
+    call.lab.reached.add("put_while_busy")
+    if call.lab.settings.put_while_busy != 409:  # noqa: PLR2004 - a setting
         return None
     text = f"Call to {type_of(target)} failed: another operation on {target} is in progress."
     return {"code": "ConflictError", "message": text}

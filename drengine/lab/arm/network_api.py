@@ -171,6 +171,7 @@ def _delete(call: LabCall) -> Response:
     # The id keeps a late job from deleting a new resource with the same name.
     deletion_id = document.get("deleting") or str(uuid.uuid4())
     tx.put(RESOURCE, path.lower(), {**document, "deleting": deletion_id})
+    call.lab.reached.add("network_change")
     due_ms = tx.now_ms + int(call.lab.settings.network_change * 1000)
     job = {"path": path.lower(), "mark": deletion_id}
     tx.schedule(DELETE, job, due_ms)

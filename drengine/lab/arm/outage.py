@@ -48,14 +48,20 @@ def require_available(call: LabCall) -> None:
     if _is_lost(call.tx, call.request.path):
         _hang_if_set(call)
         regions.require_up(call.tx, _find_region(call.tx, call.request.path))
-    if call.request.method in _CHANGES and call.lab.settings.lost_region_groups == "read-only":
-        regions.require_up(call.tx, _find_group_region(call.tx, call.request.path))
+    group_region = _find_group_region(call.tx, call.request.path)
+    if call.request.method in _CHANGES and regions.is_down(call.tx, group_region):
+        call.lab.reached.add("lost_region_groups")
+        if call.lab.settings.lost_region_groups == "read-only":
+            regions.require_up(call.tx, group_region)
 
 
 def require_assignable(call: LabCall, identities: Iterable[str]) -> None:
     """Raise a 503 if one of the identities is in a lost region and the settings refuse it."""
-    if call.lab.settings.lost_region_identities == "unassignable":
-        for identity in identities:
+    for identity in identities:
+        if not _is_lost(call.tx, identity):
+            continue
+        call.lab.reached.add("lost_region_identities")
+        if call.lab.settings.lost_region_identities == "unassignable":
             regions.require_up(call.tx, _find_region(call.tx, identity))
 
 
@@ -74,22 +80,26 @@ def filter_list(call: LabCall, response: Response) -> Response:
         return response
     body = json.loads(response.body)
     available = [entry for entry in body["value"] if not _is_lost(call.tx, entry["id"])]
-    if call.lab.settings.lost_region_lists == "omit":
-        return replace(response, body=json.dumps({**body, "value": available}).encode())
     # Resource Manager doesn't track deleted HSMs and vaults, so it asks every region for them.
     asks_every_region = match["type"].lower().startswith("deleted")
-    if asks_every_region or len(available) < len(body["value"]):
-        _hang_if_set(call)
-        raise LabFault(
-            502, "ProviderError", "A regional endpoint of the resource provider did not respond."
-        )
-    return response
+    if not asks_every_region and len(available) == len(body["value"]):
+        return response
+    call.lab.reached.add("lost_region_lists")
+    if call.lab.settings.lost_region_lists == "omit":
+        return replace(response, body=json.dumps({**body, "value": available}).encode())
+    _hang_if_set(call)
+    raise LabFault(
+        502, "ProviderError", "A regional endpoint of the resource provider did not respond."
+    )
 
 
 def _hang_if_set(call: LabCall) -> None:
     """Leave a read without a response, if the settings say so."""
+    if call.request.method != "GET":
+        return
+    call.lab.reached.add("lost_region_reads")
     settings = call.lab.settings
-    if call.request.method == "GET" and settings.lost_region_reads == "hang":
+    if settings.lost_region_reads == "hang":
         raise Unreachable(after_seconds=settings.lost_region_hang)
 
 

@@ -191,11 +191,14 @@ def _rewrap_data_key(
     service's error if the old or the new key can't be used.
     """
     caller = key_use.caller_of(account, identity_id)
-    without_old = call.lab.settings.storage_without_old_key == "accept"
+
+    def works_without_old_key() -> bool:
+        call.lab.reached.add("storage_without_old_key")
+        return call.lab.settings.storage_without_old_key == "accept"
 
     def work() -> key_use.Doc:
         try:
-            return key_use.rewrap(call.lab, caller, held, uri, without_old=without_old)
+            return key_use.rewrap(call.lab, caller, held, uri, works_without_old_key)
         except key_use.KeyUnusable as unusable:
             raise unusable.to_fault(_REFUSALS, account["name"]) from None
 

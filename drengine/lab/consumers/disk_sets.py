@@ -137,11 +137,14 @@ def _switch_key(call: LabCall, disk_set: key_use.Doc, uri: str, *, is_new: bool)
     if is_new and (disk_set["identity"] or {}).get("principalId"):
         return  # the identity was created just now, so it can't have a role on the key
     caller = key_use.caller_of(disk_set)
-    without_old = call.lab.settings.disk_set_without_old_key == "accept"
+
+    def works_without_old_key() -> bool:
+        call.lab.reached.add("disk_set_without_old_key")
+        return call.lab.settings.disk_set_without_old_key == "accept"
 
     def rewrap() -> key_use.Doc:
         try:
-            return key_use.rewrap(call.lab, caller, disk_set["held"], uri, without_old=without_old)
+            return key_use.rewrap(call.lab, caller, disk_set["held"], uri, works_without_old_key)
         except key_use.KeyUnusable as unusable:
             raise unusable.to_fault(_REFUSALS, disk_set["name"]) from None
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import base64
 import secrets
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from drengine.lab.arm import rights
@@ -53,12 +53,14 @@ class KeyUnusable(Exception):
         return LabFault(status, code, text.format(uri=self.uri, name=name))
 
 
-def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old: bool) -> Doc:
+def rewrap(
+    lab: Lab, caller: Caller, held: Doc | None, uri: str, works_without_old_key: Callable[[], bool]
+) -> Doc:
     """Check the key `uri` and return a consumer's data key wrapped by it, as `uri` and `wrapped`.
 
-    `held` is the data key as it is wrapped now, or None to create one. `without_old` lets the new
-    key unwrap the data key if the old key can't. Raise `KeyUnusable` if the new key is refused, or
-    if the data key can't be unwrapped.
+    `held` is the data key as it is wrapped now, or None to create one. If the old key can't unwrap
+    it, `works_without_old_key` says whether the new key may. Raise `KeyUnusable` if the new key is
+    refused, or if the data key can't be unwrapped.
     """
     uri_in_use = uri
     try:
@@ -70,7 +72,7 @@ def rewrap(lab: Lab, caller: Caller, held: Doc | None, uri: str, *, without_old:
             try:
                 data_key = keycalls.use_key(lab, caller, uri_in_use, "unwrapkey", wrapped)
             except SqlKeyError:
-                if not without_old:
+                if not works_without_old_key():
                     raise
                 data_key = keycalls.use_key(lab, caller, new_uri, "unwrapkey", wrapped)
         uri_in_use = new_uri

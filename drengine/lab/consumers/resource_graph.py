@@ -120,6 +120,7 @@ def _run_query(call: LabCall) -> Response:
     """
     body = call.request.json_object()
     query = str(body.get("query") or "").strip()
+    call.lab.reached.add("graph_lag")
     with call.tx.in_the_past():
         rows, columns = _select_rows(call.tx, query)
     readable_subscriptions = {

@@ -19,7 +19,7 @@ from __future__ import annotations
 import ipaddress
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.lab.hsm import regions
@@ -102,9 +102,27 @@ def origin_of(tx: Tx, request: Request, settings: Settings) -> Origin:
 
 def require_access(tx: Tx, hsm: dict[str, Any], origin: Origin) -> None:
     """Raise a 403 if the firewall of an HSM or vault blocks requests from `origin`."""
+    if not _is_admitted(tx, hsm, origin):
+        raise LabFault(
+            403,
+            "Forbidden",
+            f"Client address ({origin.address}) is not authorized and caller is not a trusted"
+            " service.",
+        )
+
+
+def needs_trust(tx: Tx, hsm: dict[str, Any], origin: Origin) -> bool:
+    """Return whether the firewall admits `origin` only if it counts as a trusted service."""
+    if _is_admitted(tx, hsm, replace(origin, trusted=False)):
+        return False
+    return _is_admitted(tx, hsm, replace(origin, trusted=True))
+
+
+def _is_admitted(tx: Tx, hsm: dict[str, Any], origin: Origin) -> bool:
+    """Return whether the firewall of an HSM or vault admits requests from `origin`."""
     stored = tx.get(hsm.get("arm_kind", "arm.hsm"), hsm["arm_id"].lower())
     if stored is None or origin.private:
-        return
+        return True
     properties = stored["resource"]["properties"]
     rules = properties.get("networkAcls") or {}
     is_public_access_disabled = str(properties.get("publicNetworkAccess")).lower() == "disabled"
@@ -112,18 +130,12 @@ def require_access(tx: Tx, hsm: dict[str, Any], origin: Origin) -> None:
         not is_public_access_disabled
         and str(rules.get("defaultAction") or "Allow").lower() != "deny"
     ):
-        return
+        return True
     if origin.trusted and str(rules.get("bypass")).lower() == "azureservices":
-        return
+        return True
     is_vault = "arm_kind" in hsm
     subnets = (rules.get("virtualNetworkRules") or ()) if is_vault else ()
-    if not is_public_access_disabled and _matches_firewall_rule(rules, subnets, origin):
-        return
-    raise LabFault(
-        403,
-        "Forbidden",
-        f"Client address ({origin.address}) is not authorized and caller is not a trusted service.",
-    )
+    return not is_public_access_disabled and _matches_firewall_rule(rules, subnets, origin)
 
 
 def _matches_firewall_rule(

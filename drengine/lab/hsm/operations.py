@@ -186,6 +186,8 @@ def _start_backup(call: LabCall) -> Response:
     """
     hsm = state.authorize_on_active_hsm(call, "/backup/start/action")
     storage = storage_of(call.request.json_object())
+    if hsm["display_name"] != hsm["display_name"].lower():
+        call.lab.reached.add("backup_folder_case")
     folder = folder_name(hsm["display_name"], call.tx.now_ms, call.lab.settings)
     return _respond_accepted(
         call,
@@ -241,11 +243,15 @@ def _start_restore(call: LabCall) -> Response:
     hsm = state.authorize_on_active_hsm(call, "/restore/start/action")
     request = _parse_restore_request(call, "folderToRestore")
     settings = call.lab.settings
-    if hsm.get("regions") and settings.restore_in_two_regions == "refuse":
-        raise LabFault(400, "BadRequest", "The Managed HSM is extended to another region.")
-    reason = check_backup_prerequisite(settings, hsm, call.tx.now_ms)
-    if reason is not None and settings.restore_without_backup == "refuse":
-        raise LabFault(400, "BadParameter", reason)
+    if hsm.get("regions"):
+        call.lab.reached.add("restore_in_two_regions")
+        if settings.restore_in_two_regions == "refuse":
+            raise LabFault(400, "BadRequest", "The Managed HSM is extended to another region.")
+    reason = check_backup_prerequisite(call.lab, hsm, call.tx.now_ms)
+    if reason is not None:
+        call.lab.reached.add("restore_without_backup")
+        if settings.restore_without_backup == "refuse":
+            raise LabFault(400, "BadParameter", reason)
     return _respond_accepted(
         call, _begin_requested_job(call, hsm, "restore", verb="restore", **request)
     )
@@ -286,13 +292,16 @@ def _get_job_status(call: LabCall) -> Response:
     return state.respond(call, 200, _job_body(job), call.retry_headers())
 
 
-def check_backup_prerequisite(settings: Settings, hsm: dict[str, Any], now_ms: int) -> str | None:
+def check_backup_prerequisite(lab: Lab, hsm: dict[str, Any], now_ms: int) -> str | None:
     """Return why the destination HSM's own last backup doesn't permit a restore, else None."""
+    settings = lab.settings
+    lab.reached.add("restore_requires_backup")
     if not settings.restore_requires_backup:
         return None
     backed_up_ms = hsm.get("backed_up_ms")
     if not backed_up_ms:
         return _NO_BACKUP_TEXT
+    lab.reached.add("backup_age_rule")
     is_old = now_ms - backed_up_ms >= _BACKUP_AGE_MS
     if settings.backup_age_rule == "within-30-minutes" and is_old:
         return "The full backup of this Managed HSM is older than 30 minutes."
@@ -341,11 +350,11 @@ def _perform(
     if injected is not None:
         raise BackupError(injected["message"])
     storage = payload["storage"]
-    refuses_immutable = (
-        payload["kind"] == "restore" and lab.settings.restore_from_immutable == "refuse"
-    )
-    if refuses_immutable and blob.is_immutable(tx, storage["account"], storage["container"]):
-        raise BackupError("The container has an immutability policy.")
+    is_restore = payload["kind"] == "restore"
+    if is_restore and blob.is_immutable(tx, storage["account"], storage["container"]):
+        lab.reached.add("restore_from_immutable")
+        if lab.settings.restore_from_immutable == "refuse":
+            raise BackupError("The container has an immutability policy.")
     _VERBS[verb](lab, tx, hsm, job, payload)
 
 
@@ -353,6 +362,7 @@ def _mark_failed(lab: Lab, job: dict[str, Any], error: Exception) -> None:
     """Mark a job as failed. Its `error` stays null if the settings ask for that."""
     job["status"] = "Failed"
     job["statusDetails"] = f"{job['kind'].capitalize()} failed."
+    lab.reached.add("restore_failed_error")
     if lab.settings.restore_failed_error == "null":
         return
     code, message = "BadRequest", str(error)
@@ -437,7 +447,7 @@ def _do_restore(
     Raise `BackupError` or `LabFault`, before any change, if the HSM lacks a required backup of its
     own, or if the backup to restore can't be read.
     """
-    reason = check_backup_prerequisite(lab.settings, hsm, tx.now_ms)
+    reason = check_backup_prerequisite(lab, hsm, tx.now_ms)
     if reason is not None:
         raise BackupError(reason)
     contents = _read_backup(tx, hsm, payload)

@@ -123,6 +123,8 @@ def _get_exchange_key(call: LabCall) -> Response:
     """
     hsm = _load_hsm(call, "/securitydomain/transferkey/read")
     _require_not_active(call, hsm)
+    if hsm.get("exchange") is not None:
+        call.lab.reached.add("transfer_key_on_reget")
     renews_key = call.lab.settings.transfer_key_on_reget == "new"
     if hsm.get("exchange") is None or renews_key:
         der = call.lab.keys.take(EXCHANGE_BITS)
@@ -141,6 +143,7 @@ def _require_not_active(call: LabCall, hsm: dict[str, Any]) -> None:
         return
     if phase in {state.RESTORING_DOMAIN, state.CONFIRMING}:
         raise LabFault(409, "Conflict", "A security domain operation is in progress.")
+    call.lab.reached.add("upload_on_active")
     status = call.lab.settings.upload_on_active
     code = "Conflict" if status == 409 else "BadParameter"  # noqa: PLR2004 - a setting
     raise LabFault(status, code, "The Managed HSM has been activated already.")
@@ -200,6 +203,7 @@ def finish(lab: Lab, payload: dict[str, Any]) -> None:
         failure = hsm.pop("pending_failure", None)
         if failure is None:
             hsm["phase"] = state.ACTIVE
+            lab.reached.add("activation_lag")
             hsm["shown_active_ms"] = tx.now_ms + int(lab.settings.activation_lag * 1000)
             hsm["exchange"] = None
             hsm["pending"] = {"status": "Success", "status_details": _ACTIVE_TEXT}

@@ -85,6 +85,8 @@ def load(call: LabCall) -> dict[str, Any]:
     if region is None:
         raise Unreachable
     if call.lab.settings.enforce_firewall:
+        if origin.network and network.needs_trust(call.tx, hsm, origin):
+            call.lab.reached.add("sql_is_trusted_service")
         network.require_access(call.tx, hsm, origin)
     call.tx = regions.region_view(call.tx, hsm, region, call.lab.settings)
     if phase(hsm, call.tx.now_ms) == PROVISIONING:
@@ -100,6 +102,7 @@ def authorize_on_active_hsm(call: LabCall, action: str, *, scope: str = "/") -> 
     """
     hsm = load(call)
     if phase(hsm, call.tx.now_ms) != ACTIVE:
+        call.lab.reached.add("not_activated_refusal")
         status = call.lab.settings.not_activated_refusal
         code = "Forbidden" if status == 403 else "ServiceUnavailable"  # noqa: PLR2004 - a setting
         raise LabFault(status, code, "The Managed HSM cannot be used until it is activated.")

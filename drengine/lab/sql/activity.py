@@ -112,6 +112,8 @@ def list_events(call: LabCall) -> Response:
         and activity_log.submitted_ms(event, lag) <= call.tx.now_ms
     ]
     page = events[: -PAGE - 1 : -1]
+    if any(event.get("event") for _, event in page):
+        call.lab.reached.add("lost_key_told_in")
     event_name_field = call.lab.settings.lost_key_told_in
     body: Doc = {"value": [_event_body(event, event_name_field, lag) for _, event in page]}
     if len(events) > PAGE:

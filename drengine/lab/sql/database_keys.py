@@ -7,8 +7,7 @@ unwrapped DEK is verified by decrypting the database's rows.
 Rules:
 - no transaction is open here: each attempt is an HTTPS call;
 - a key that was refused once is not tried again in the same `InstanceKeys`, so that a lost HSM
-costs
-  one failed call and not one for each database.
+  costs one failed call and not one for each database.
 """
 
 from __future__ import annotations
@@ -31,13 +30,13 @@ class InstanceKeys:
     """The keys that an instance can try, and the keys that were refused.
 
     `caller` is the instance's identity. `service_key` protects its databases while the protector
-    is service-managed. `linked` has thumbprint and URI of each linked key, the preferred key first.
+    is service-managed. `linked` has the linked keys, the preferred key first.
     """
 
     lab: Lab
     caller: Caller
     service_key: str
-    linked: tuple[tuple[str, str], ...]
+    linked: tuple[state.Doc, ...]
     refused: dict[str, SqlKeyError] = field(default_factory=dict)
 
     def unwrap_dek(self, database: state.Doc, *, spares: bool) -> tuple[bytes, str]:
@@ -77,9 +76,22 @@ class InstanceKeys:
             yield own_uri
         if not spares:
             return
-        for thumbprint, uri in self.linked:
-            if thumbprint == database["thumbprint"] and uri != own_uri and uri not in self.refused:
+        for linked_key in self.linked:
+            uri = linked_key["resolved_uri"]
+            is_spare = linked_key["thumbprint"] == database["thumbprint"] and uri != own_uri
+            if is_spare and uri not in self.refused and self._may_open(database, linked_key):
                 yield uri
+
+    def _may_open(self, database: state.Doc, linked_key: state.Doc) -> bool:
+        """Return whether SQL tries a spare key for a database.
+
+        For a key that was linked after the database became inaccessible, the settings decide.
+        """
+        outage = database["inaccessible"]
+        if outage is None or linked_key["created_ms"] <= outage["since_ms"]:
+            return True
+        self.lab.reached.add("key_linked_after_loss")
+        return self.lab.settings.key_linked_after_loss == "accept"
 
     def _unwrap_and_verify(self, database: state.Doc, uri: str, wrapped: bytes) -> bytes:
         """Unwrap a DEK with the key `uri`; raise `SqlKeyError` unless it decrypts the rows."""
@@ -110,11 +122,8 @@ def ring_of(
     """
     protector_key = state.protector_key(tx, instance_key, instance)
     preferred_uri = prefer or (protector_key["resolved_uri"] if protector_key else "")
-    candidates = [
-        (linked_key["thumbprint"], linked_key["resolved_uri"])
-        for _, linked_key in state.linked_keys(tx, instance_key)
-    ]
-    candidates.sort(key=lambda candidate: candidate[1] != preferred_uri)
+    candidates = [linked_key for _, linked_key in state.linked_keys(tx, instance_key)]
+    candidates.sort(key=lambda candidate: candidate["resolved_uri"] != preferred_uri)
     caller = state.caller_of(tx, instance)
     return InstanceKeys(lab, caller, state.service_key(tx, instance_key), tuple(candidates))
 

@@ -90,9 +90,11 @@ def fail_over(call: LabCall) -> Response:
     if member == group["primary"]:
         raise fault("InstanceFailoverGroupFailoverRequestOnPrimary", name=group["name"])
     ignores_inaccessible = forced and call.lab.settings.fog_forced_with_inaccessible == "accept"
-    if not ignores_inaccessible:
-        reason = _check_databases_accessible(call.tx, group["primary"], group["secondary"])
-        if reason is not None:
+    reason = _check_databases_accessible(call.tx, group["primary"], group["secondary"])
+    if reason is not None:
+        if forced:
+            call.lab.reached.add("fog_forced_with_inaccessible")
+        if not ignores_inaccessible:
             raise reason.to_fault()
     _set_busy(call, key, group)
     payload = {"group": key, "member": member, "forced": forced}
@@ -241,7 +243,7 @@ def create_job(lab: Lab, payload: dict[str, Any]) -> None:
         ring = database_keys.ring_of(lab, tx, secondary_key, secondary)
         databases = [database for _, database in state.databases(tx, payload["primary"])]
     # `create_group` reports keys that aren't linked at all. One database is tested for each key.
-    uri_by_thumbprint = dict(reversed(ring.linked))
+    uri_by_thumbprint = {key["thumbprint"]: key["resolved_uri"] for key in reversed(ring.linked)}
     samples = {
         database["thumbprint"]: database
         for database in databases

@@ -115,16 +115,21 @@ def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
     newest = newest_version(lab, caller, uri)
     if newest.lower() == uri.lower():
         return
-    if lab.settings.disabled_newest_version == "ignored":
-        versionless_uri, _, _ = uri.rpartition("/")
-        versions = _send_key_request(lab, caller, versionless_uri, "GET", "/versions", None)[
-            "value"
-        ]
-        enabled = [version for version in versions if version["attributes"]["enabled"]]
-        newest = max(enabled, key=lambda version: int(version["attributes"]["created"]))["kid"]
-        if newest.lower() == uri.lower():
+    if _is_newest_enabled(lab, caller, uri):
+        lab.reached.add("disabled_newest_version")
+        if lab.settings.disabled_newest_version == "ignored":
             return
     raise SqlKeyError(refusal("OldGenerationOfAKVKeyBeingUsedError"))
+
+
+def _is_newest_enabled(lab: Lab, caller: Caller, uri: str) -> bool:
+    """Return whether every version of a key that is newer than `uri` is disabled."""
+    versionless_uri, _, _ = uri.rpartition("/")
+    versions = _send_key_request(lab, caller, versionless_uri, "GET", "/versions", None)["value"]
+    enabled = [version for version in versions if version["attributes"]["enabled"]]
+    # Versions are listed oldest first, and several may have been created in one second.
+    enabled.sort(key=lambda version: int(version["attributes"]["created"]))
+    return bool(enabled) and enabled[-1]["kid"].lower() == uri.lower()
 
 
 def _check_state(lab: Lab, uri: str, bundle: dict[str, Any]) -> None:

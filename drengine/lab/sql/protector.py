@@ -101,10 +101,13 @@ def _check_access(call: LabCall, key: str, instance: state.Doc, requested: dict[
     has_inaccessible = any(
         database["status"] == "Inaccessible" for _, database in state.databases(call.tx, key)
     )
+    if not has_inaccessible:
+        return
+    call.lab.reached.add("protector_put_when_inaccessible")
     refuses_any_change = (
         call.lab.settings.protector_put_when_inaccessible == "CMKOperationNotAllowed"
     )
-    if has_inaccessible and (refuses_any_change or requested["type"] == state.SERVICE_MANAGED):
+    if refuses_any_change or requested["type"] == state.SERVICE_MANAGED:
         raise fault("CMKOperationNotAllowed", server=instance["name"])
 
 
@@ -251,11 +254,10 @@ def _apply_switch(
         if database is None:
             continue
         database |= {"wrapped": wrapped, "key_uri": switch.uri, "thumbprint": thumbprint}
-        stays_inaccessible = (
-            lab.settings.reevaluate_needed_after_protector or activity.needs_reseeding(database)
-        )
-        if database["status"] == "Inaccessible" and not stays_inaccessible:
-            activity.make_accessible(tx, instance_key, database, "protector")
+        if database["status"] == "Inaccessible" and not activity.needs_reseeding(database):
+            lab.reached.add("reevaluate_needed_after_protector")
+            if not lab.settings.reevaluate_needed_after_protector:
+                activity.make_accessible(tx, instance_key, database, "protector")
         tx.put(state.DATABASES, database_key, database)
     instance = state.instance(tx, instance_key)
     instance["protector"] = {part: payload[part] for part in ("name", "type", "auto_rotation")}

@@ -28,31 +28,28 @@ from campaigns.faults import images, proxy
 from campaigns.faults.judge import Verdict, judge, summary
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare, reopen
 from campaigns.faults.trial import Ended, Fault, Trial, exchanges
+from campaigns.plays.questions import choices_of, open_settings
+from campaigns.plays.scenarios import STOPPING_VALUES
 from drengine import failpoints
 
 KILLED_AT = (*failpoints.PLACES,)
 READ_FAULTS = ("dropped", "503", "garbage")
-# The open questions about the services: a trial's seed picks the value of each.
-SWITCHES: dict[str, tuple[Any, ...]] = {
-    "transfer_key_on_reget": ("same", "new"),
-    "upload_on_active": (409, 400),
-    "restore_requires_backup": (True, False),
-    "restore_without_backup": ("refuse", "fail"),
-    "restore_busy_status": (409, 429),
-    "restoring_refusal": (409, 503, 403),
-    "not_activated_refusal": (403, 503),
-    "restore_failed_error": ("object", "null"),
-    "put_while_busy": (409, 202),
-    "unknown_hsm": ("not-found", "no-name"),
-    "enforce_roles": (True, False),
-    "reevaluate_needed_after_protector": (True, False),
+# Settings that aren't open, but change the points at which a fault can hit.
+VARIATIONS: dict[str, tuple[Any, ...]] = {
     "effect_visible_after_ms": (0, 8_000),
-    "protector_put_when_inaccessible": ("accept", "CMKOperationNotAllowed"),
-    "late_heal_drops": ("nothing", "group-and-tags", "group-tags-and-history"),
-    "fog_forced_with_inaccessible": ("accept", "refuse"),
-    "writes_when_primary_lost": ("accept", "refuse"),
-    "quota_counts_deleted": (False, True),
-    "lost_secondary": ("stays-lost", "heals"),
+    **{
+        name: choices_of(name)
+        for name in (
+            *("restore_busy_status", "restoring_refusal", "enforce_roles"),
+            *("late_heal_drops", "lost_secondary"),
+        )
+    },
+}
+# A trial's seed picks the value of each. Those after which a person must act are for `make drills`.
+SWITCHES = VARIATIONS | {
+    name: tuple(value for value in choices_of(name) if (name, value) not in STOPPING_VALUES)
+    for name in open_settings()
+    if choices_of(name)
 }
 
 

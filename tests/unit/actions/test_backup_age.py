@@ -73,6 +73,7 @@ def test_without_being_told_so_a_backup_is_always_taken():
         (26, {}, Stale),
         (40, REFUSED, Absent),  # it was waited for
         (61, REFUSED, Stale),
+        (45, {**REFUSED, "intent_at_ms": TAKEN_MS + 41 * MINUTE_MS}, Stale),  # waiting didn't help
         (61, {**REFUSED, "refused": 0}, Absent),  # a request of ours may be at work
         (61, {"outputs": {"step": {}}}, Absent),  # a person left the renewal out
         (61, {"values": {"folder": "x"}}, Absent),  # a plan of before
@@ -97,3 +98,14 @@ def test_a_refused_restore_is_tried_again_until_the_backup_is_old_enough(
     with pytest.raises(AzureError) as refused:
         asyncio.run(RESTORE.start(at(minutes, World(code))))
     assert (refused.value.transient, refused.value.retry_after_seconds) == (again, waits_seconds)
+    assert ("retried until 2026-11-19T00:40:00Z" in refused.value.hint) == again
+
+
+def test_a_refused_restore_is_retried_although_the_container_cannot_be_listed():
+    class Unlisted(World):
+        async def list_folders(self, *_: Any) -> list[str]:
+            raise AzureError("busy", status=503, transient=True)
+
+    with pytest.raises(AzureError) as refused:
+        asyncio.run(RESTORE.start(at(10, Unlisted())))
+    assert (refused.value.message, refused.value.transient) == ("no", True)

@@ -203,6 +203,19 @@ def test_an_hsm_that_was_created_with_a_firewall_is_never_opened(source, allowed
     assert [rule["value"].partition("/")[0] for rule in sent["ipRules"]] == [allowed]
 
 
+def test_a_firewall_that_someone_opened_for_the_instances_is_not_closed_again():
+    async def get(*_: str) -> Any:
+        acls = {"defaultAction": "Allow", "bypass": "AzureServices"}
+        return ours(network=acls, public_access="Enabled")
+
+    cloud = SimpleNamespace(hsms=SimpleNamespace(get=get))
+    inputs = {"operator_addresses": ["203.0.113.7"], "protects_sql": True}
+    inventory = {"hsm": {"name": "source", "network": {"defaultAction": "Allow"}}}
+    given = context(cloud, inputs=inputs, inventory=inventory)
+    probed = asyncio.run(REGISTRY.actions["hsm.configure_network"].probe(given))
+    assert probed.why == "the rules are in force"
+
+
 def test_the_daily_check_warns_only_of_a_policy_that_no_plan_can_satisfy():
     def found(*policies: str) -> list[str]:
         findings = asyncio.run(rebuild_findings(context(governed(*policies)), ours()))

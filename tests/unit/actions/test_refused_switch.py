@@ -121,3 +121,29 @@ def test_who_was_what_in_a_group_that_is_gone_is_never_guessed(begun):
     with pytest.raises(GuardError, match="is gone now"):
         asyncio.run(SWITCH.start(world.given("Primary", outputs={"who-is-who": begun, "step": {}})))
     assert world.sent == []
+
+
+def test_a_primary_that_refuses_the_new_key_points_to_the_old_name_and_to_a_restore():
+    ctx = World().given("Primary", last_code=REFUSED, sends=2)
+    with pytest.raises(AzureError) as refused:
+        asyncio.run(SWITCH.start(ctx))
+    hint = asyncio.run(SWITCH.poll(ctx, JOB)).hint
+    assert refused.value.hint == hint
+    assert "drengine recover --input target_hsm=source" in hint
+    assert "az sql recoverable-midb list -g rg --subscription s --instance-name first" in hint
+
+
+def test_a_failed_revalidation_after_the_switch_gives_the_same_advice():
+    class Switched(World):
+        async def protector(self, *_: object) -> Protector:
+            return Protector("target_tde_1", "AzureKeyVault", NEW, "AA", auto_rotation=False)
+
+        async def role_assignments(self, *_: str) -> Any:
+            raise AzureError("forbidden", status=403)
+
+    world = Switched()
+    cloud = SimpleNamespace(sql=world, operations=world, hsm=lambda _: world)
+    alone = {"name": "first", "failover_group": None, "members": MEMBERS[:1]}
+    ctx = context(cloud, values={"group": alone}, before={"instance": FIRST})
+    status = asyncio.run(REGISTRY.actions["sql.reevaluate"].poll(ctx, JOB))
+    assert "drengine recover --input target_hsm=source" in status.hint

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from drengine.lab.hsm import roles
 from drengine.lab.sql import state
 
@@ -101,6 +103,24 @@ def test_after_a_reevaluation_the_refused_change_is_accepted(world: Any) -> None
     assert world.finished("POST", again)["status"] == "Succeeded"
     assert world.protect("sqlmi-c", uri)["status"] == "Succeeded"
     assert world.canary("sqlmi-c", "hr")[0] == 200
+
+
+@pytest.mark.parametrize(("is_linked_before", "status"), [(True, "Succeeded"), (False, "Failed")])
+def test_sql_can_refuse_a_key_that_was_linked_after_the_loss(
+    world: Any, is_linked_before: bool, status: str
+) -> None:
+    world.set(key_linked_after_loss="refuse")
+    world.copy_hsm("contoso--dr")
+    uri = world.key_uri("contoso--dr", "sqlmi-tde-hr")
+    if is_linked_before:
+        world.link("sqlmi-c", uri)
+    world.kill_hsm()
+    world.advance(700)
+    world.link("sqlmi-c", uri)
+    again = f"{world.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState"
+    assert world.finished("POST", again)["status"] == status
+    assert world.protect("sqlmi-c", uri)["status"] == status
+    assert ("key_linked_after_loss" in world.lab.reached) != is_linked_before
 
 
 def test_a_change_alone_brings_databases_back_where_that_is_so(world: Any) -> None:
