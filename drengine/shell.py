@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,6 +24,20 @@ _GROUP_ID: Final = re.compile(r"(?<![^ ])-g ('?)/subscriptions/([^/ ]+)/[^/ ]+/(
 _LOCK_BY_ID: Final = re.compile(
     r"(az lock [^;&|]*?--(?:resource|ids) (?='?/subscriptions/([^/ ]+)/)(?:'[^']*'|[^\s;']+))"
     r"(?![^;&|]*--subscription)"
+)
+
+_BETWEEN_WORDS: Final = r"(?P<separator>&&|[;\n])|[^\S\n]+|#[^\n]*"
+_POSIX_TOKEN: Final = re.compile(
+    rf"{_BETWEEN_WORDS}|\\\n"
+    r"""|(?P<word>(?:[^\s'"\\;&|<>()$`]+|'[^']*'|"(?:[^"\\$`]|\\.)*"|\\.)+)|(?P<other>.)"""
+)
+_POSIX_QUOTING: Final = re.compile(r"""['"\\]""")
+_POWERSHELL_TOKEN: Final = re.compile(
+    rf"""{_BETWEEN_WORDS}|(?P<word>(?:[^\s'";&|<>(){{}}$`]+|'[^']*'|"[^"$`]*")+)|(?P<other>.)"""
+)
+_POWERSHELL_QUOTED: Final = re.compile(r"""(?:'[^']*')+|"[^"]*["]""")
+_NOT_A_PROGRAM: Final = re.compile(
+    r"\w+=.*|[.!{]|\[\[|case|cd|eval|exec|export|for|if|pushd|set|source|time|unset|until|while"
 )
 
 
@@ -128,6 +142,56 @@ def invocation(words: list[str]) -> str:
 def and_then(first: str, second: str) -> str:
     """Return a line that runs `second` if `first` succeeds. Windows PowerShell has no `&&`."""
     return f"{first}; if ($?) {{ {second} }}" if IS_POWERSHELL else f"{first} && {second}"
+
+
+def split_commands(line: str) -> list[list[str]]:
+    """Return the commands of a line as lists of arguments, without its comments.
+
+    A line that needs a shell, such as one with a pipe or a variable, is one command that starts it.
+    """
+    commands = _find_plain_commands(line)
+    if commands is None:
+        return [_run_in_shell(line)]
+    return [[_unquote(word[0]) for word in words] for words in commands]
+
+
+def prefix_commands(line: str, prefix: str, *, except_for: Collection[str]) -> str:
+    """Return a line with `prefix` before each command, unless its program is in `except_for`."""
+    commands = _find_plain_commands(line)
+    if commands is None:
+        quote = _quote_for_powershell if IS_POWERSHELL else shlex.quote
+        return " ".join([prefix, *map(quote, _run_in_shell(line))])
+    for program, *_ in reversed(commands):
+        if program[0] not in except_for:
+            line = f"{line[: program.start()]}{prefix} {line[program.start() :]}"
+    return line
+
+
+def _find_plain_commands(line: str) -> list[list[re.Match[str]]] | None:
+    """Return the words of each command in a line; None unless it only runs programs in turn."""
+    commands: list[list[re.Match[str]]] = [[]]
+    for token in (_POWERSHELL_TOKEN if IS_POWERSHELL else _POSIX_TOKEN).finditer(line):
+        if token.lastgroup == "other":
+            return None
+        if token.lastgroup == "separator":
+            commands.append([])
+        elif token.lastgroup == "word":
+            commands[-1].append(token)
+    commands = [words for words in commands if words]
+    if any(_NOT_A_PROGRAM.fullmatch(words[0][0]) for words in commands):
+        return None
+    return commands
+
+
+def _run_in_shell(line: str) -> list[str]:
+    return ["powershell", "-Command", line] if IS_POWERSHELL else ["sh", "-c", line]
+
+
+def _unquote(word: str) -> str:
+    if IS_POWERSHELL:
+        return _POWERSHELL_QUOTED.sub(lambda quoted: quoted[0][1:-1].replace("''", "'"), word)
+    # shlex is slow, and most words have no quotes.
+    return "".join(shlex.split(word)) if _POSIX_QUOTING.search(word) else word
 
 
 def ask_into(variable: str) -> str:

@@ -31,6 +31,7 @@ from drengine.actions.lookup.storage import (
     with_writable_container,
 )
 from drengine.actions.lookup.target import require_own_target
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
 from drengine.model.backup_folders import (
     UNLISTED,
@@ -53,8 +54,9 @@ from drengine.model.findings import all_hold, format_names, warn
 from drengine.model.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.model.lineage import LINEAGE, Lineage
 from drengine.model.listeners import WORKING_GROUPS
-from drengine.model.run import NEW_INVENTORY, NOT_NEEDED, URGENT, WORK_LEFT, StepStatus
+from drengine.model.run import NEW_INVENTORY, NOT_NEEDED, URGENT, StepStatus
 from drengine.model.shapes.network import NO_NETWORK
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.shell import command
 
 _BACKUP_MS: Final = 15 * 60_000
@@ -100,9 +102,9 @@ def _is_transient(error: DrError) -> bool:
     return isinstance(error, AzureError) and error.transient
 
 
-def _urgent_outputs(*tasks: str) -> dict[str, Any]:
+def _urgent_outputs(ctx: StepContext, *tasks: ManualTask) -> dict[str, Any]:
     """Return the step outputs that mark `tasks` as urgent manual tasks; empty without tasks."""
-    return {WORK_LEFT: list(tasks), URGENT: True} if tasks else {}
+    return {**task_outputs(ctx, tasks), URGENT: True} if tasks else {}
 
 
 async def why_not_current(ctx: StepContext, folder: str, *, is_own: bool) -> str:
@@ -276,14 +278,17 @@ class BackUpServing(BackUpHsm):
         finding = warn(
             "backup", f"{ctx.target.name} was not backed up: {problem}", self.manual(ctx)
         )
-        outputs = {"folder": "", "taken_ms": 0, **_urgent_outputs(self.task(ctx, problem))}
+        outputs = {"folder": "", "taken_ms": 0, **_urgent_outputs(ctx, self.task(ctx, problem))}
         return Verified((finding,), outputs)
 
-    def task(self, ctx: StepContext, problem: object) -> str:
+    def task(self, ctx: StepContext, problem: object) -> ManualTask:
         """Return the manual task for a backup that was not taken."""
-        return (
-            f"HSM administrator: back up {ctx.target.name} now, because this run could not"
-            f" ({problem}): {self.manual(ctx)}"
+        return ManualTask(
+            task_id("back-up", ctx.root, ctx.target.name),
+            HSM_ADMINISTRATOR,
+            f"back up {ctx.target.name} now, because this run could not ({problem})",
+            self.manual(ctx),
+            resource=ctx.target.name,
         )
 
     def manual(self, ctx: StepContext) -> str:
@@ -363,17 +368,22 @@ class InventoryOfServing(TakeInventory):
         problem = step_outputs.get("problem")
         if not problem:
             verified = await super().verify(ctx)
-            outputs = {NEW_INVENTORY: ctx.target.name, **_urgent_outputs(*tasks)}
+            outputs = {NEW_INVENTORY: ctx.target.name, **_urgent_outputs(ctx, *tasks)}
             if groups := _working_groups(ctx, str(step_outputs["sha256"])):
                 outputs[WORKING_GROUPS] = groups
             return replace(verified, outputs=outputs)
         tasks.append(
-            f"HSM administrator: take an inventory of {ctx.target.name}, because this run could not"
-            f" ({problem}): {self.manual(ctx)}"
+            ManualTask(
+                task_id("take-inventory", ctx.root, ctx.target.name),
+                HSM_ADMINISTRATOR,
+                f"take an inventory of {ctx.target.name}, because this run could not ({problem})",
+                self.manual(ctx),
+                resource=ctx.target.name,
+            )
         )
         text = f"no inventory of {ctx.target.name} was taken: {problem}"
         finding = warn("inventory", text, self.manual(ctx))
-        return Verified((finding,), {"sha256": "", **_urgent_outputs(*tasks)})
+        return Verified((finding,), {"sha256": "", **_urgent_outputs(ctx, *tasks)})
 
     def manual(self, ctx: StepContext) -> str:
         options = []

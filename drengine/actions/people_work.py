@@ -6,6 +6,7 @@ The open tasks are the step's output. `status` and the report show them at their
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -15,17 +16,18 @@ from drengine.actions.inventory.compare_endpoints import count_recorded_endpoint
 from drengine.actions.inventory.compare_settings import diagnostic_changes, lock_changes
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, Waiting
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.findings import format_names, ok
-from drengine.model.follow_up import mark_tasks
+from drengine.model.follow_up import CONSUMERS
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.resources import Change, Next, join_commands
-from drengine.model.run import WORK_LEFT
-from drengine.shell import command, name_subscriptions
+from drengine.model.tasks import ManualTask, task_id
+from drengine.shell import command, name_subscriptions, prefix_commands, split_commands
 
 TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
 """Returns whether a manual task has been done on the target HSM."""
@@ -93,22 +95,20 @@ class PeopleWork(ReadAction):
             Waiting: an open task has `wait`, so it must be done before the run can continue.
         """
         tasks = ctx.values[WORK]
-        open_tasks = [task for task in await each(partial(_remaining_task, ctx), tasks) if task]
-        for task in open_tasks:
+        remaining = await each(partial(_remaining_task, ctx), tasks)
+        open_tasks = []
+        for task in filter(None, remaining):
+            record = _as_record(ctx, task)
             if task.get("wait"):
                 resume = command("drengine resume {}", ctx.root)
                 skip = command("drengine skip {} {} --reason TEXT", ctx.run, ctx.step)
                 raise Waiting(
-                    f"the run waits for people: {_format_task(task)}",
+                    f"the run waits for people: {_format_awaited(ctx, record)}",
                     hint=f"Then: {resume}   # where it is not needed: {skip}",
                 )
+            open_tasks.append(record)
         text = f"{len(tasks) - len(open_tasks)} of {len(tasks)} manual tasks are done"
-        outputs: dict[str, Any] = {}
-        for task in open_tasks:
-            if kind := task.get("about") or _ABOUT.get(str(task.get("check"))):
-                outputs = mark_tasks(kind, [_format_task(task)], outputs)
-        descriptions = [_format_task(task) for task in open_tasks]
-        return Verified((ok("work", text),), {WORK_LEFT: descriptions, **outputs})
+        return Verified((ok("work", text),), task_outputs(ctx, open_tasks))
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of all tasks."""
@@ -116,9 +116,31 @@ class PeopleWork(ReadAction):
         return "\n".join(map(name_subscriptions, commands))
 
 
-def _format_task(task: Mapping[str, Any]) -> str:
-    command_suffix = f": {name_subscriptions(str(task['command']))}" if task.get("command") else ""
-    return f"{task['who']}: {task['do']}{command_suffix}"
+def _format_awaited(ctx: StepContext, task: ManualTask) -> str:
+    """Return a task for the message that says why the run waits.
+
+    A message is only text, in which just `az` and `drengine` get the lab's prefix when it is
+    printed. So in a lab, any other program gets it here.
+    """
+    if not ctx.where.lab:
+        return task.sentence
+    line = prefix_commands(task.command, "drengine lab exec --", except_for=["az", "drengine"])
+    return replace(task, command=line).sentence
+
+
+def _as_record(ctx: StepContext, task: Mapping[str, Any]) -> ManualTask:
+    """Return the record of a runbook's task. It has a kind only through `about` or `check`."""
+    task_command = name_subscriptions(str(task.get("command") or ""))
+    kinds = str(task.get("about") or _ABOUT.get(str(task.get("check")), "")).split()
+    is_about_hsm = task.get("check") and CONSUMERS not in kinds
+    return ManualTask(
+        task_id("runbook", task.get("id"), *split_commands(task_command)),
+        str(task["who"]),
+        str(task["do"]),
+        task_command,
+        kinds=tuple(kinds),
+        resource=ctx.target.name if is_about_hsm else "",
+    )
 
 
 async def _remaining_task(ctx: StepContext, task: Mapping[str, Any]) -> Mapping[str, Any] | None:

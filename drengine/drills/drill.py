@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import shlex
 import shutil
 import tempfile
 import time
@@ -46,7 +45,6 @@ from drengine.evidence.report.outcome import (
     outcome_lines,
     reservation,
 )
-from drengine.evidence.text import STORED_INSTRUCTIONS, instructions_file
 from drengine.lab import commands
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
@@ -60,6 +58,7 @@ from drengine.model.people_times import ASSUMPTION
 from drengine.model.plan import Plan
 from drengine.model.records import Record
 from drengine.model.run import RunState, StepStatus
+from drengine.model.tasks import ManualTask
 from drengine.model.times import utc_text
 from drengine.runbook.suggest import did_you_mean
 from drengine.trust.register import read_trust
@@ -530,15 +529,16 @@ class _Stage:
                 run, out, signer, checkpoints=checkpoints, actions=actions, pdf=pdf
             )
             folder = seal(store, request)
-            done = {task.text for task in read_run(store, run).checklist if task.is_done}
+            own_tasks = read_run(store, run).own_tasks
+            done = {record_id for record_id, task in own_tasks.items() if task.is_done}
         report = verify_bundle(folder, read_trust(self._trust))
         if report.facts is None:
             raise VerificationError(
                 f"{folder}: {'; '.join(str(problem) for problem in report.problems)}"
             )
-        still_open = (task for task in report.facts.work_left if task not in done)
+        still_open = (task for task in report.facts.tasks if task.id not in done)
         tasks = tuple(_link_instructions(task, self._request.out) for task in still_open)
-        facts = replace(report.facts, work_left=tasks)
+        facts = replace(report.facts, work_left=tuple(task.sentence for task in tasks), tasks=tasks)
         return _VerifiedBundle(facts, tuple(str(problem) for problem in report.problems))
 
     def write_report(self, run: RunId) -> Path | None:
@@ -667,12 +667,12 @@ def databases_of(inventory: Path) -> list[tuple[str, str]]:
     ]
 
 
-def _link_instructions(task: str, out: Path) -> str:
-    """Return a manual task's text, with its reference to stored instructions made a path in `out`.
+def _link_instructions(task: ManualTask, out: Path) -> ManualTask:
+    """Return a manual task, with its reference to stored instructions made a path in `out`.
 
     The incident's report has a copy of the instructions there, which outlasts the lab.
     """
-    return STORED_INSTRUCTIONS.sub(lambda _: shlex.quote(str(out / instructions_file(task))), task)
+    return task.with_instructions_at(out / task.instructions_file) if task.instructions else task
 
 
 def _build_result(

@@ -22,13 +22,6 @@ _SHOWN_DIGITS: Final = 12
 _ARABIC: Final = 0x600
 """No script before this character needs a joiner."""
 
-_COMMAND: Final = re.compile(r"(?<=:) (?=(?:az|drengine|kubectl|sqlcmd|Set-AzContext) )")
-
-_LEAD_IN: Final = re.compile(r"(\. To [^.:]*|\. Run| or)?:$")
-
-STORED_INSTRUCTIONS: Final = re.compile(r"(?<=: cat ).*?(?P<sha256>[0-9a-f]{64})'?$")
-"""The path at the end of a task. It is in the state directory of the machine that ran the step."""
-
 INVISIBLE: Final = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff"
     "\ufff9-\ufffb\ud800-\udfff]"
@@ -67,27 +60,6 @@ def hsm_names(inputs: Any) -> str:
     """Return the HSMs in a run's inputs as `source → target`, to tell similar runs apart."""
     names = (inputs.get(name) for name in ("hsm", "source_hsm", "standby_hsm", "target_hsm"))
     return " → ".join(dict.fromkeys(name for name in names if name and isinstance(name, str)))
-
-
-def split_task(task: str) -> tuple[str, str]:
-    """Split a manual task into its description and its command; the command may be empty."""
-    description, *command_part = _COMMAND.split(task, maxsplit=1)
-    return description, "".join(command_part)
-
-
-def without_lead_in(words: str) -> str:
-    """Return a task's description without the ending that introduces its command, like `Run:`."""
-    return _LEAD_IN.sub("", words)
-
-
-def instructions_file(task: str) -> str:
-    """Return the file name under which a manual task's instructions are copied.
-
-    A task with stored instructions ends with `cat PATH`, where the path ends in their SHA-256. For
-    any other task the result is empty.
-    """
-    stored = STORED_INSTRUCTIONS.search(task)
-    return f"instructions-{stored['sha256'][:8]}.txt" if stored else ""
 
 
 def where_it_ran(*, is_lab: bool) -> str:

@@ -17,6 +17,7 @@ from drengine.model.canonical import SCALARS, Json, JsonObject, plain
 from drengine.model.incident import NoteFacts, TimeFacts
 from drengine.model.listeners import LostListener
 from drengine.model.outcome import Holds, LossFacts, ProtectionFacts, Reached, UsersFacts, Verdict
+from drengine.model.tasks import ManualTask
 
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 
@@ -533,7 +534,8 @@ class EvidenceFacts:
         left_behind: what a run that was cancelled or rolled back leaves in the cloud.
         reference, purpose: what the run is about, as given by the person who planned it.
         incident: None if the runbook has no time of the incident, and if `measure` is 1.
-        work_left: the manual tasks that a successful run leaves.
+        work_left: the manual tasks that a successful run leaves, as sentences.
+        tasks: the records of those tasks. They are not in `facts.json`.
         clocks: one for each process that drove the run and got a response.
         times: the known times of the incident, in their usual order.
         objectives_by: who set the objectives, according to the person who planned the run.
@@ -604,6 +606,7 @@ class EvidenceFacts:
     lost_listeners: tuple[LostListener, ...] = ()
     without_partner: tuple[str, ...] = ()
     overrides: tuple[OverrideFacts, ...] = ()
+    tasks: tuple[ManualTask, ...] = field(default=(), metadata={"stored": False})
     not_awaited: tuple[NotAwaitedDatabase, ...] = ()
 
     @property

@@ -7,7 +7,7 @@ and lists the items that are still missing.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from drengine.model.canonical import Json, sha256_hex
 from drengine.model.known_inputs import as_names
@@ -26,11 +26,8 @@ FAILOVER_GROUPS: Final = "failover-groups"
 ALL_KNOWN: Final = "*"
 """Used in place of a kind: the inventory was complete, so anything it doesn't list didn't exist."""
 
-TASK_KINDS: Final = "task_kinds"
-"""A step's output: key of a manual task -> the kind of resource that the task is about.
-
-A follow-up run that compares that kind with Azure closes the task.
-"""
+UNRECORDED: Final = "unrecorded"
+"""The comparison's output that lists the kinds of resources that the inventory doesn't record."""
 
 CONSUMERS: Final = "consumers"
 """The kind of the tasks about a consumer's key."""
@@ -74,26 +71,6 @@ def follow_recoveries(hsm: str, recoveries: Iterable[_Change]) -> list[_Change]:
     return chain
 
 
-def task_key(task: str) -> str:
-    """Return the short hash of a manual task's text, which is its key in `TASK_KINDS`."""
-    return sha256_hex(task.encode())[:12]
-
-
-def mark_tasks(
-    kind: str, tasks: Iterable[str], marked: Mapping[str, Any] | None = None
-) -> dict[str, Json]:
-    """Return the step output `TASK_KINDS`, which says what kind of resource each task is about.
-
-    A follow-up run that compares that kind with Azure then closes these manual tasks.
-
-    Parameters:
-        kind: the kind of resource. Several kinds are separated by spaces, and must all be compared.
-        marked: an earlier result of this function for other tasks, whose entries are kept.
-    """
-    earlier_kinds = marked[TASK_KINDS] if marked else {}
-    return {TASK_KINDS: {**earlier_kinds, **{task_key(task): kind for task in tasks}}}
-
-
 def protect_command(recovery: str, run_class: str, left_out: Collection[str] = ()) -> str:
     """Return the command that plans the follow-up run of a recovery.
 
@@ -127,7 +104,12 @@ def accepted_missing_ids(follow_up: RunState) -> set[str]:
 
 def item_id(kind: str, change: Change) -> str:
     """Return the short id by which a person accepts a missing item. It is equal in every run."""
-    return f"{kind}-{sha256_hex((change.id or change.title).lower().encode())[:8]}"
+    return item_id_of(kind, change.id or change.title)
+
+
+def item_id_of(kind: str, resource: str) -> str:
+    """Return the `item_id` of the resource with this id."""
+    return f"{kind}-{sha256_hex(resource.lower().encode())[:8]}"
 
 
 def accepted_ids(value: Json) -> set[str]:

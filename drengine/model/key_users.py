@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from drengine.errors import AzureError
 from drengine.model.addresses import is_on_host
@@ -384,20 +384,38 @@ def principal_of(gap: str) -> str:
 
 
 def gap_remedy(gap: str) -> str:
-    """Return the remedy for a sentence of `KeyUsers.gaps`; empty if none is known.
+    """Return the remedy for a sentence of `KeyUsers.gaps`; empty if none is known."""
+    remedy = find_gap_remedy(gap)
+    if remedy is None:
+        return ""
+    advice = f"{remedy.advice}. " if remedy.advice else ""
+    return f"{advice}{remedy.purpose}: {remedy.command}"
+
+
+class GapRemedy(NamedTuple):
+    """What to do about an unchecked scope: any advice, and a command with what it is for."""
+
+    advice: str
+    purpose: str
+    command: str
+
+
+def find_gap_remedy(gap: str) -> GapRemedy | None:
+    """Return the remedy for a sentence of `KeyUsers.gaps`, or None.
 
     For an unknown principal, that is to name it in `drengine.yaml`. For a read that was refused
     with 403, it is to get the role Reader on the subscription.
     """
     if principal := principal_of(gap):
-        return (
+        advice = (
             f"If it is an application, an owner adds 'NAME: {principal}' under 'consumers' in"
-            " drengine.yaml, and signs that with 'drengine init'."
-        ) + command(" To identify it: az ad sp show --id {}", principal)
+            " drengine.yaml, and signs that with 'drengine init'"
+        )
+        return GapRemedy(advice, "To identify it", command("az ad sp show --id {}", principal))
     if refused := _REFUSED.search(gap):
         grant = "az role assignment create --role Reader --assignee PRINCIPAL --scope {}"
-        return f"To get read access: {command(grant, f'/subscriptions/{refused[1]}')}"
-    return ""
+        return GapRemedy("", "To get read access", command(grant, f"/subscriptions/{refused[1]}"))
+    return None
 
 
 def with_remedy(gap: str) -> str:

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final
 
-from drengine.model.earlier_releases.tasks import is_about_missing_key
-from drengine.model.run import LOST_LISTENERS, WORK_LEFT, StepState
+from drengine.model.run import LOST_LISTENERS, StepState
+from drengine.model.tasks import LISTENER, ManualTask, task_id
 
 DELETED_LISTENERS: Final = "deleted_listeners"
 """The output of a step that has deleted a group in order to create it again.
@@ -68,6 +68,13 @@ class LostListener:
         target = "the instance that was the primary after the last failover"
         return cls(group, listener, "", "", _format_task(group, listener, target))
 
+    @property
+    def manual_task(self) -> ManualTask:
+        """The record of the task, which a step lists when it reports this listener."""
+        identity = task_id(LISTENER, self.group, self.listener, self.primary, self.use_host)
+        text = self.task.removeprefix(f"{_TEAM}: ")
+        return ManualTask(identity, _TEAM, text, kinds=(LISTENER,), resource=self.group)
+
     def to_json(self) -> dict[str, str]:
         """Return the listener for a journal, or for `-o json`."""
         return asdict(self)
@@ -93,13 +100,11 @@ def _format_task(group: str, listener: str, target: str) -> str:
 def listener_outputs(listeners: Iterable[LostListener]) -> dict[str, Any]:
     """Return the outputs with which a step reports the listeners of deleted failover groups.
 
-    They list the listeners, and a manual task for each. A run's result then begins with these
-    listeners. Without listeners there are no outputs.
+    A run's result then begins with these listeners. Without listeners there are no outputs. The
+    step must also list the `manual_task` of each.
     """
     rows = [listener.to_json() for listener in listeners]
-    if not rows:
-        return {}
-    return {LOST_LISTENERS: rows, WORK_LEFT: [row["task"] for row in rows]}
+    return {LOST_LISTENERS: rows} if rows else {}
 
 
 def reported_listeners(
@@ -110,15 +115,3 @@ def reported_listeners(
     rows = (row for step in steps for row in step.outputs.get(output, ()))
     listeners = (LostListener(*(str(row.get(name, "")) for name in names)) for row in rows)
     return list(dict.fromkeys(listeners))
-
-
-def listeners_first(tasks: Iterable[str], listeners: Iterable[LostListener]) -> list[str]:
-    """Sort manual tasks for display: missing keys first, then lost listeners, then the rest.
-
-    Applications are down while they use a lost listener. The evidence keeps the order of
-    `manual_tasks`, which earlier verifiers compute, too.
-    """
-    listener_tasks = {listener.task for listener in listeners}
-    return sorted(
-        tasks, key=lambda task: (not is_about_missing_key(task), task not in listener_tasks)
-    )

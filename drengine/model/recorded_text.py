@@ -25,11 +25,6 @@ def advises_resolve(error: Mapping[str, object] | None) -> bool:
     return error is not None and "drengine resolve " in str(error.get("hint"))
 
 
-def is_about_retention(not_checked: str) -> bool:
-    """Return whether a sentence about what was not compared concerns the retention of backups."""
-    return "retention" in not_checked
-
-
 def is_fail_back(advice: str) -> bool:
     """Return whether a finding's advice, or an error's hint, is the command that fails back."""
     return advice.startswith(SET_PRIMARY)

@@ -63,10 +63,12 @@ class ConsumerChange(Change):
     Attributes:
         state: whether it has its key.
         advice: what would help if it lacks its key.
+        has_failed_switch: this run has tried to switch it, and that attempt has left its own task.
     """
 
     state: KeyState
     advice: str = ""
+    has_failed_switch: bool = False
 
 
 def join_commands(changes: Sequence[Change]) -> str:

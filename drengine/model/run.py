@@ -252,7 +252,7 @@ NOT_NEEDED: Final = "not_needed"
 """The output that says why a precautionary step had nothing to do."""
 
 WORK_LEFT: Final = "work_left"
-"""The output that lists the manual tasks which a successful step leaves for people."""
+"""The output that has a sentence for each manual task of a step. See `model/tasks.py`."""
 
 URGENT: Final = "urgent"
 """The output of a step whose manual tasks are listed before all others."""
@@ -473,7 +473,7 @@ class StepState:
 
 
 def manual_tasks(steps: Iterable[StepState]) -> list[str]:
-    """Return the manual tasks that steps have left, each once, and the urgent ones first."""
+    """Return the sentences of the steps' manual tasks, each once, and the urgent ones first."""
     ordered = sorted(steps, key=lambda step: not step.outputs.get(URGENT))
     tasks = (task for step in ordered for task in step.outputs.get(WORK_LEFT, ()))
     return list(dict.fromkeys(map(str, tasks)))

@@ -86,6 +86,16 @@ def evaluate_command(
     return _limit_length(shell.text, text)
 
 
+def inserted_values(text: str, scope: Mapping[str, Json]) -> list[Json]:
+    """Return the value of each `${…}` in `text`.
+
+    Raises:
+        ExpressionError: see `evaluate`.
+    """
+    nodes = [part for part in parse_template(text) if not isinstance(part, str)]
+    return [_evaluate_expression(node, text, scope) for node in nodes]
+
+
 def _limit_length(joined: str, text: str) -> str:
     """Return `joined`, the result of `text`; raise ExpressionError if it is too long."""
     if len(joined) > MAX_TEXT:

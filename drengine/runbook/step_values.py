@@ -13,7 +13,8 @@ from drengine.errors import InputError
 from drengine.model.canonical import Json
 from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Parameter, ParameterType
 from drengine.model.runbook import Runbook, Step
-from drengine.runbook.expressions import evaluate_command, resolve
+from drengine.model.tasks import task_id
+from drengine.runbook.expressions import evaluate_command, inserted_values, resolve
 from drengine.runbook.input_types import (
     MistypedInput,
     read_bool,
@@ -95,6 +96,9 @@ def _manual_tasks(
 
     Values in a task's `command` are quoted, so that it is safe to paste into a shell. Outputs that
     their action has already quoted aren't quoted again.
+
+    Each task gets an `id` from its place in the runbook and from the values in its text. The number
+    of tasks is part of it, so that an added task can't take over the id of another.
     """
     quoted = {
         ("steps", other.id, "outputs", name)
@@ -104,8 +108,11 @@ def _manual_tasks(
     }
     tasks: Any = step.with_[WORK]
     evaluated: list[Json] = []
-    for task in tasks:
-        fields: dict[str, Json] = {}
+    for position, task in enumerate(tasks):
+        values = (*inserted_values(task["who"], scope), *inserted_values(task["do"], scope))
+        subjects = sorted({str(value) for value in values})
+        place = (runbook.name, step.id, position, len(tasks))
+        fields: dict[str, Json] = {"id": task_id("runbook", *place, *subjects)}
         for key, text in task.items():
             if key == "command":
                 fields[key] = evaluate_command(text, scope, quoted)

@@ -161,7 +161,7 @@ class Pages:
     def _find_task(self, run: RunId, name: str) -> str:
         """Return the text of the manual task with the id `name`, or raise InputError."""
         with self._site.store() as store:
-            tasks = {work_id(task): task for task in read_run(store, run).work_left}
+            tasks = {work_id(task): task.sentence for task in read_run(store, run).manual_tasks}
         if name not in tasks:
             raise InputError(f"{run} has no such manual task; nothing was recorded")
         return tasks[name]

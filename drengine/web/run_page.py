@@ -24,7 +24,7 @@ from drengine.app.status.board import (
     symbol_of,
     why_check_failed,
 )
-from drengine.app.status.command_prefix import add_prefix, as_typed
+from drengine.app.status.command_prefix import add_prefix, as_typed, task_command
 from drengine.app.status.copy_left import unpurged_hsm_lines
 from drengine.app.status.events import Event
 from drengine.app.status.next_commands import next_commands
@@ -40,7 +40,7 @@ from drengine.app.status.result import RunResult
 from drengine.app.status.view import RunView, step_name
 from drengine.app.status.waits import RunWait, waits_of
 from drengine.evidence.report.appearance import Tone
-from drengine.evidence.text import hsm_names, split_task
+from drengine.evidence.text import hsm_names
 from drengine.model.canonical import sha256_hex
 from drengine.model.ids import RunId
 from drengine.model.incident import NOTED
@@ -48,6 +48,7 @@ from drengine.model.records import Record
 from drengine.model.run import RunState
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import RunClass
+from drengine.model.tasks import ManualTask
 from drengine.model.times import MINUTE_MS
 from drengine.runbook.in_words import role_in_words
 from drengine.shell import NextCommand
@@ -296,13 +297,16 @@ def build_page_parts(view: RunView, now_ms: int, context: PageContext) -> PagePa
     done_notes = view.done_notes
     closed = closed_tasks(view)
     tasks = {
-        f"work:{work_id(text)}": _build_task(view, text, done_notes.get(text), closed.get(text))
-        for text in view.work_left
+        f"work:{work_id(task)}": _build_task(
+            view, task, done_notes.get(task.id), closed.get(task.id)
+        )
+        for task in view.manual_tasks
     }
     for task in view.open_tasks:
         if view.root_run not in task.runs:  # it can be marked as done only on its own run's page
-            tasks[f"work:{work_id(task.text)}"] = PageTask(
-                *split_task(task.text), link="", done=None
+            record = task.record
+            tasks[f"work:{work_id(record)}"] = PageTask(
+                record.description, add_prefix(task_command(record)), link="", done=None
             )
     first_shown = len(context.events) - _MAX_EVENTS
     events = {
@@ -550,13 +554,13 @@ def _build_axis(view: RunView, now_ms: int) -> Axis:
     return Axis(from_ms, from_ms + span)
 
 
-def work_id(text: str) -> str:
+def work_id(task: ManualTask) -> str:
     """Return the id of a manual task in URLs and forms."""
-    return sha256_hex(text.encode())[:16]
+    return sha256_hex(task.id.encode())[:16]
 
 
 def _build_task(
-    view: RunView, text: str, done_note: Record | None, closed_reason: str | None
+    view: RunView, task: ManualTask, done_note: Record | None, closed_reason: str | None
 ) -> PageTask:
     """Return a manual task as the page shows it.
 
@@ -564,8 +568,8 @@ def _build_task(
         done_note: the note that marks it as done. It is shown only while the task is closed.
         closed_reason: why the task is closed; None if it is open.
     """
-    description, command = split_task(text)
-    link = "" if view.is_sealed else f"/runs/{view.root_run}/work/{work_id(text)}"
+    description, command = task.description, add_prefix(task_command(task))
+    link = "" if view.is_sealed else f"/runs/{view.root_run}/work/{work_id(task)}"
     if done_note is None or closed_reason is None:
         return PageTask(description, command, link, None, closed_reason or "")
     done = _build_note(view, done_note)

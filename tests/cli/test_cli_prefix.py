@@ -14,6 +14,7 @@ from drengine.cli import output
 from drengine.cli.main import COMMANDS
 from drengine.drills.rehearsal import exec_prefix
 from drengine.errors import LabMismatch
+from drengine.model.tasks import ManualTask
 
 EXEC = "drengine lab exec --home '/a lab' --"
 
@@ -36,6 +37,10 @@ def through_lab(monkeypatch):
             f"{EXEC} drengine approve a && {EXEC} drengine run b",
         ),
         ("drengine lab exec -- drengine run PLAN", "drengine lab exec -- drengine run PLAN"),
+        ("az vm list -d", f"{EXEC} az vm list -d"),
+        ("az netappfiles account list", f"{EXEC} az netappfiles account list"),
+        ("az spring app restart", f"{EXEC} az spring app restart"),
+        ("az has no command for it", "az has no command for it"),
         ("drengine lab down", "drengine lab down"),
         ("drengine explain DR-I001", "drengine explain DR-I001"),
         ("drengine never purges by itself", "drengine never purges by itself"),
@@ -45,6 +50,24 @@ def through_lab(monkeypatch):
 def test_each_printed_command_that_needs_the_lab_begins_with_it(capsys, written, printed):
     output.say(written)
     assert capsys.readouterr().out == f"{printed}\n"
+
+
+@pytest.mark.usefixtures("through_lab")
+@pytest.mark.parametrize(
+    ("written", "printed"),
+    [
+        ("terraform apply", f"{EXEC} terraform apply"),
+        ("./fix.sh 'a; b' && az vm start", f"{EXEC} ./fix.sh 'a; b' && {EXEC} az vm start"),
+        ("helm list   # or else; ask", f"{EXEC} helm list   # or else; ask"),
+        ("drengine status; kubectl get pods", f"{EXEC} drengine status; {EXEC} kubectl get pods"),
+        ("cd infra && az vm list", f"{EXEC} sh -c 'cd infra && az vm list'"),
+        ("az vm list | xargs az vm start", f"{EXEC} sh -c 'az vm list | xargs az vm start'"),
+        ("TF_LOG=1 terraform apply", f"{EXEC} sh -c 'TF_LOG=1 terraform apply'"),
+    ],
+)
+def test_every_program_of_a_manual_task_runs_in_the_lab(capsys, written, printed):
+    output.say(command_prefix.format_task(ManualTask("task", "Ann", "do it", written)))
+    assert capsys.readouterr().out == f"Ann: do it: {printed}\n"
 
 
 @pytest.mark.usefixtures("through_lab")

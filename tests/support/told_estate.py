@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from drengine.evidence.facts.collect import collect
 from drengine.model.records import RecordType as R
+from drengine.model.tasks import TASK_KINDS, task_key
 
 INCIDENT = "2026-11-22T09:30:00.000Z"
 RECOVERY = {"keys": "proof.keys", "work": "people.work"}
 FOLLOW_UP = {"prove": "proof.protection", "work": "people.work"}
 ELSEWHERE = {"incident_at": INCIDENT, "source_hsm": "other", "target_hsm": "another"}
 LOCK = {"kind": "locks", "what": "the lock keep", "command": "az lock create -n keep"}
+
+
+def mark_tasks(kinds, sentences, marked=None):
+    """Return the output in which a release without task records noted the kinds of tasks."""
+    earlier = marked[TASK_KINDS] if marked else {}
+    return {TASK_KINDS: earlier | {task_key(sentence): kinds for sentence in sentences}}
 
 
 class Estate:
@@ -19,11 +26,10 @@ class Estate:
         self.run_class = run_class
         self.tell, self.store, self.count = tell, store, 0
 
-    def begin(self, actions, *, run_class="", **inputs):
+    def begin(self, actions, *, run_class="", runbook="", **inputs):
         self.count += 1
-        text = (
-            f"apiVersion: drengine/v1\nkind: Runbook\nname: way{self.count}\ntitle: A way\nsteps:\n"
-        )
+        name = runbook or f"way{self.count}"
+        text = f"apiVersion: drengine/v1\nkind: Runbook\nname: {name}\ntitle: A way\nsteps:\n"
         text += "".join(f"  - {{id: {name}, action: {it}}}\n" for name, it in actions.items())
         plan = self.tell.make_plan(
             self.tell.RunClass(run_class or self.run_class), root=text, **inputs
@@ -31,20 +37,25 @@ class Estate:
         start = self.tell.START_MS + (self.count - 1) * 60 * self.tell.MINUTE
         return self.tell.Story(self.store, plan, start=start).create(text=text, actions=actions)
 
-    def recover(self, *tasks, marks=None, **inputs):
+    def recover(self, *tasks, marks=None, of_action=(), **inputs):
+        """Tell a recovery whose runbook lists `tasks`, and whose own action lists `of_action`."""
         story = self.begin(RECOVERY, **(inputs or {"incident_at": INCIDENT}))
         outputs = {"work_left": tasks, **(marks or {})}
-        story.reads("keys", evidence=self.tell.KEYS).reads("work", outputs=outputs)
+        own = {"outputs": {"work_left": of_action}} if of_action else {}
+        story.reads("keys", evidence=self.tell.KEYS, **own).reads("work", outputs=outputs)
         return self.finish(story)
 
-    def follow_up(self, recovery, *missing, tasks=(), inventory="one", hsm=None, **more):
+    def follow_up(
+        self, recovery, *missing, tasks=(), inventory="one", hsm=None, marks=None, **more
+    ):
         named = {"target_hsm": hsm} if hsm else {}
         story = self.begin(FOLLOW_UP, recovery=recovery.run, inventory=inventory, **named)
         outputs = {"protected": not missing, "missing": missing, "incident_at": INCIDENT}
         outputs["work_left"] = [f"operator: add {it['what']}: {it['command']}" for it in missing]
         outputs["databases"] = {"online": 4 if missing else 6, "total": 6}
         story.wait(0.4)
-        story.reads("prove", outputs=outputs | more).reads("work", outputs={"work_left": tasks})
+        story.reads("prove", outputs=outputs | more)
+        story.reads("work", outputs={"work_left": tasks, **(marks or {})})
         return self.finish(story)
 
     def finish(self, story):

@@ -47,6 +47,7 @@ from drengine.actions.lookup.storage import (
 )
 from drengine.actions.lookup.target import key_parts, refuse_if_superseded, run_holder_tag, was_sent
 from drengine.actions.regions.declared_loss import DECLARED
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.model.canonical import JsonObject, digest
@@ -54,7 +55,6 @@ from drengine.model.catalogue import Irreversible, Needs, Parameter
 from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationState
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.backup import PlannedBackup
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 
@@ -467,7 +467,7 @@ class RestoreProductionHsm(OfLivingHsm, RestoreHsm):
             "storage": az_options(with_writable_container(ctx), RESTORE_RIGHTS),
         }
         if gaps := ctx.before.get("gaps"):
-            outputs[WORK_LEFT] = [gap_task(gap) for gap in gaps]
+            outputs |= task_outputs(ctx, map(gap_task, gaps))
         expected = (ctx.plan.get("backup") or {}).get("keys_before")
         if expected is None or inventory_if_any(ctx):
             return replace(await super().verify(ctx), outputs=outputs)

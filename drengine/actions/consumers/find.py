@@ -17,6 +17,7 @@ from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
@@ -31,15 +32,15 @@ from drengine.model.consumers import (
     lacks_hsm_in_region,
 )
 from drengine.model.findings import format_count, format_names, ok
-from drengine.model.follow_up import CONSUMERS, mark_tasks
+from drengine.model.follow_up import CONSUMERS
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.known_inputs import as_names
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
 from drengine.model.shapes.recovery import PlannedChanges
+from drengine.model.tasks import ManualTask, task_id
 
 ADD_REGION: Final = "drengine explain mhsm-region-extend"
 
@@ -391,16 +392,28 @@ class ListManualSwitches(ReadAction):
         """Output the tasks, and one for each unsearched scope unless `searched_again` is set."""
         manual_switches = ctx.plan["consumers"]["people"]
         tasks = [
-            f"owner of {row['name']}: {row.get('advice', 'switch it')}; {row['why']}:"
-            f" {row['command']}"
+            ManualTask(
+                task_id("switch-consumer", row["id"], row["command"]),
+                f"owner of {row['name']}",
+                f"{row.get('advice', 'switch it')}; {row['why']}",
+                row["command"],
+                kinds=(CONSUMERS,),
+                resource=row["id"],
+            )
             for row in manual_switches
         ]
-        task_kinds = mark_tasks(CONSUMERS, tasks)
         if not ctx.values.get("searched_again"):
             unread = ctx.plan["consumers"]["unread"]
-            tasks += [f"look for consumers that were not found: {scope}" for scope in unread]
+            tasks += [
+                ManualTask(
+                    task_id("unsearched", scope),
+                    "",
+                    f"look for consumers that were not found: {scope}",
+                )
+                for scope in unread
+            ]
         text = f"{format_count(len(tasks), 'is', 'are')} left for people"
-        return Verified((ok("consumers", text),), {WORK_LEFT: tasks, **task_kinds})
+        return Verified((ok("consumers", text),), task_outputs(ctx, tasks))
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of all manual switches."""

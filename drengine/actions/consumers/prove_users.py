@@ -26,6 +26,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import known_lineage
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.databases import find_secondaries, inaccessible_before_incident
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.addresses import NamedHsm, is_on_host
 from drengine.model.canonical import JsonObject
@@ -33,12 +34,12 @@ from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import Consumer, FailoverGroup, Instance, Operation
 from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, as_consumer, kind_of
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
-from drengine.model.follow_up import CONSUMERS, PROTECTORS, mark_tasks
+from drengine.model.follow_up import CONSUMERS, PROTECTORS
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.key_state import Cause, HasKey, KeyState, count_with_key, format_key_count
 from drengine.model.key_users import InstanceWithKeys, KeyUsers, gap_text
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import DATABASE_OWNER, LATE_SWITCH, ManualTask, task_id
 from drengine.shell import command
 
 _RULE: Final = "users"
@@ -349,7 +350,7 @@ def _planned_ids(ctx: StepContext) -> set[str]:
     }
 
 
-def _manual_tasks(ctx: StepContext, result: _SearchResult) -> list[str]:
+def _manual_tasks(ctx: StepContext, result: _SearchResult) -> list[ManualTask]:
     """Return the manual tasks that follow from a search.
 
     They are for instances that need the target's key and aren't in the plan, failover groups whose
@@ -365,23 +366,29 @@ def _manual_tasks(ctx: StepContext, result: _SearchResult) -> list[str]:
             unplanned.append(running)
     tasks = [_instances_task(ctx, unplanned)] if unplanned else []
     tasks += [
-        f"database owner: the failover group {group.name} has no writable primary. When its"
-        " secondary has its key back, and not earlier, fail it over. This loses what the primary"
-        f" had not replicated: {_failover_command(group)}"
+        ManualTask(
+            task_id("fail-over", group.resource_group, group.name, group.location),
+            DATABASE_OWNER,
+            f"the failover group {group.name} has no writable primary. When its secondary has its"
+            " key back, and not earlier, fail it over. This loses what the primary had not"
+            " replicated",
+            _failover_command(group),
+            resource=group.name,
+        )
         for group in result.leaderless
     ]
     return [*tasks, *_stopped_tasks(ctx, result), *_consumer_tasks(ctx, result)]
 
 
-def _stopped_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
+def _stopped_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualTask]:
     """Yield a task for each stopped instance: how it gets its key once someone needs it."""
     for stopped in result.search.stopped:
         key_uri = stopped.protector_uri
         if ctx.target.holds(key_uri) or is_on_host(key_uri, result.search.host):
-            yield stopped_task(ctx, stopped.instance.id, key_uri)
+            yield replace(stopped_task(ctx, stopped.instance.id, key_uri), kinds=(PROTECTORS,))
 
 
-def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
+def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualTask]:
     """Yield a task for each consumer that may lack its key, unless another step lists one.
 
     A stopped consumer gets one only if its key isn't on the target. Managed instances are not
@@ -406,8 +413,14 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[str]:
         if state.cause is Cause.NO_REGION and consumer.id.lower() in listed_for_region:
             continue
         remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription, result.regions)
-        owner = f"owner of the {kind_of(consumer.type).singular} {consumer.name}"
-        yield f"{owner}: {state.reason}; {remedy.advice}: {remedy.command}"
+        yield ManualTask(
+            task_id("consumer-key", consumer.id, state.cause, ctx.target.name),
+            f"owner of the {kind_of(consumer.type).singular} {consumer.name}",
+            f"{state.reason}; {remedy.advice}",
+            remedy.command,
+            kinds=(CONSUMERS,),
+            resource=consumer.id,
+        )
 
 
 def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
@@ -418,7 +431,7 @@ def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
     return not any(ctx.target.holds(row.uri) for row in seen.rows)
 
 
-def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
+def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> ManualTask:
     """Return the task for the instances that need the target's key, and aren't in the plan.
 
     With the parameter `switches_late`, it only says that this run will switch them. Otherwise it
@@ -426,23 +439,36 @@ def _instances_task(ctx: StepContext, late: Sequence[InstanceWithKeys]) -> str:
     name.
     """
     names = format_names([seen.instance.name for seen in late])
-    if ctx.values.get("switches_late"):
-        return (
-            f"database owner: this run's plan doesn't include {names}. Don't start another run:"
-            " this one switches them before the soak, or else ends with the command for them"
-        )
     instance_ids = [seen.instance.id for seen in late]
-    next_command = _switch_command(ctx, instance_ids)
+    subjects = (ctx.target.name, *sorted(instance_ids))
+    if ctx.values.get("switches_late"):
+        text = (
+            f"this run's plan doesn't include {names}. Don't start another run: this one switches"
+            " them before the soak, or else ends with the command for them"
+        )
+        return ManualTask(task_id("await-switch", *subjects), DATABASE_OWNER, text)
+    text = (
+        f"this run's plan doesn't include {names}. As soon as {ctx.target.name} has the keys, run"
+        " this; it can run beside this run"
+    )
     if str(ctx.values["hsm"]).lower() == ctx.target.name.lower():
-        next_command = " && ".join(map(revalidate_instance_command, instance_ids))
-    return (
-        f"database owner: this run's plan doesn't include {names}. As soon as {ctx.target.name} has"
-        f" the keys, run this; it can run beside this run: {next_command}"
+        revalidate = " && ".join(map(revalidate_instance_command, instance_ids))
+        return ManualTask(task_id("revalidate", *subjects), DATABASE_OWNER, text, revalidate)
+    inputs = _switch_inputs(ctx, instance_ids)
+    options = [word for name, value in inputs.items() for word in ("--input", f"{name}={value}")]
+    template = "drengine plan sqlmi-repoint --class {} {} --out late.json"
+    return ManualTask(
+        task_id("switch-instances", *subjects),
+        DATABASE_OWNER,
+        text,
+        command(template, ctx.run_class, options),
+        kinds=(LATE_SWITCH,),
+        switch_inputs=inputs,
     )
 
 
-def _switch_command(ctx: StepContext, instance_ids: Sequence[str]) -> str:
-    """Return the command that plans `sqlmi-repoint` for these instances only."""
+def _switch_inputs(ctx: StepContext, instance_ids: Sequence[str]) -> dict[str, str]:
+    """Return the inputs that plan `sqlmi-repoint` for these instances only."""
     inputs = {
         "source_hsm": ctx.values["hsm"],
         "target_hsm": ctx.target.name,
@@ -451,13 +477,7 @@ def _switch_command(ctx: StepContext, instance_ids: Sequence[str]) -> str:
         "inventory": (ctx.inputs.get("inventory") or {}).get("path"),
         "incident_at": ctx.inputs.get("incident_at"),
     }
-    arguments = []
-    for name, value in inputs.items():
-        if value:
-            arguments += ["--input", f"{name}={value}"]
-    return command(
-        "drengine plan sqlmi-repoint --class {} {} --out late.json", ctx.run_class, arguments
-    )
+    return {name: str(value) for name, value in inputs.items() if value}
 
 
 def _failover_command(group: FailoverGroup) -> str:
@@ -483,7 +503,7 @@ class SearchUsers(ReadAction):
         """Search the lost HSM and its predecessors, and report each manual task as a warning."""
         result = await _LostHsmConsumers(ctx).run_early(only_likely=True)
         results = [(ctx, result), *await _search_predecessors(ctx)]
-        tasks = [warn(_RULE, task) for pair in results for task in _manual_tasks(*pair)]
+        tasks = [warn(_RULE, task.sentence) for pair in results for task in _manual_tasks(*pair)]
         nothing_new = ok(_RULE, f"{_describe_search(result)}: found no further consumer so far")
         return Verified((*(tasks or [nothing_new]), *_gap_findings(result)))
 
@@ -544,8 +564,12 @@ class ProveUsers(SearchUsers):
             warn(_RULE, f"the failover group {group.name} has no writable primary")
             for group in result.leaderless
         ]
-        tasks = [task for pair in results for task in _manual_tasks(*pair)]
-        tasks += [*_application_tasks(ctx, result.search), *map(gap_task, result.gaps)]
+        tasks = _manual_tasks(ctx, result)
+        # A follow-up compares only the consumers of this loss, so it can't close the others' tasks.
+        for pair in results[1:]:
+            tasks += map(_without_compared_kind, _manual_tasks(*pair))
+        tasks += _application_tasks(ctx, result.search)
+        tasks += [gap_task(gap, result.search.gap_subjects.get(gap, "")) for gap in result.gaps]
         evidence = {
             "with_key": with_key,
             "total": total,
@@ -555,20 +579,26 @@ class ProveUsers(SearchUsers):
             "gaps": list(result.gaps),
             "subscriptions": len(result.search.subscriptions),
         }
-        # A follow-up compares the consumers of this loss, and so closes their tasks.
-        task_kinds = mark_tasks(CONSUMERS, [*_consumer_tasks(ctx, result)])
-        task_kinds = mark_tasks(PROTECTORS, _stopped_tasks(ctx, result), task_kinds)
-        outputs = {WORK_LEFT: tasks, **task_kinds} if tasks else {}
+        outputs = task_outputs(ctx, tasks) if tasks else {}
         return Verified((*findings, *_gap_findings(result)), outputs, evidence)
 
 
-def _application_tasks(ctx: StepContext, search: KeyUsers) -> Iterator[str]:
+def _without_compared_kind(task: ManualTask) -> ManualTask:
+    """Return a task that no comparison closes. A run that switches its instances still does."""
+    return task if LATE_SWITCH in task.kinds else replace(task, kinds=())
+
+
+def _application_tasks(ctx: StepContext, search: KeyUsers) -> Iterator[ManualTask]:
     """Yield a task for each application that the kit names: drengine can't switch or check one."""
     has_new_address = search.host != ctx.target.host
     for name, principal in search.named.items():
         reconfigure = f"configure it to use {ctx.target.uri}, and " if has_new_address else ""
-        owner = f"Application owner: {name} (principal {principal})"
-        yield f"{owner}: {reconfigure}check that it can use its keys"
+        yield ManualTask(
+            task_id("application", name, principal, ctx.target.name),
+            "Application owner",
+            f"{name} (principal {principal}): {reconfigure}check that it can use its keys",
+            resource=principal,
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 from drengine.actions.action import StepContext
 from drengine.actions.consumers.find import ADD_REGION, advise_region, key_on
@@ -14,6 +14,7 @@ from drengine.actions.key_use.stopped_instances import (
     revalidate_instance_command,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.task_outputs import task_outputs
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer
@@ -29,12 +30,13 @@ from drengine.model.consumers import (
     lacks_hsm_in_region,
     uses_shared_identity,
 )
-from drengine.model.follow_up import CONSUMERS, mark_tasks
+from drengine.model.follow_up import CONSUMERS
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.ids import group_of
 from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET, Cause, KeyState, Remedy
 from drengine.model.key_users import key_and_version
-from drengine.model.run import WORK_LEFT, StepStatus
+from drengine.model.run import StepStatus
+from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import and_then, command
 
 _LAST_RESORT: Final = "restore the keys into an HSM with the old name, or contact Microsoft support"
@@ -187,10 +189,27 @@ def list_failed_switch(
         problem: why the consumer has no key; Azure's response if the switch was refused.
         manual_command: the command that gives the consumer its key.
     """
-    kind = kind_of(consumer.type).singular
+    title = f"the {kind_of(consumer.type).singular} {consumer.name}"
     advice = _advise_after_refusal(ctx, consumer, problem, manual_command)
-    task = f"owner of {consumer.name}: the {kind} {consumer.name} has no key: {problem}. {advice}"
-    return {WORK_LEFT: [task], **mark_tasks(CONSUMERS, [task])}
+    task = ManualTask(
+        task_id("failed-switch", ctx.root, consumer.id),
+        f"owner of {consumer.name}",
+        f"{title} has no key: {problem}. {advice.text}",
+        advice.command,
+        advice.lead_in,
+        kinds=(CONSUMERS,),
+        resource=consumer.id,
+        without_key=title,
+    )
+    return task_outputs(ctx, [task])
+
+
+class _NextStep(NamedTuple):
+    """The end of the task for a failed switch; see `ManualTask` for the members."""
+
+    text: str
+    command: str
+    lead_in: str = ""
 
 
 def failback_command(
@@ -214,7 +233,7 @@ def failback_command(
 
 def _advise_after_refusal(
     ctx: StepContext, consumer: Consumer, problem: str, manual_command: str
-) -> str:
+) -> _NextStep:
     """Return the next step after a failed switch.
 
     `manual_command` is advised if someone with more permissions can run it, or once the cause is
@@ -222,7 +241,8 @@ def _advise_after_refusal(
     """
     refused = [step for step in ctx.by_action.values() if step.status is StepStatus.SKIPPED]
     if any(step.last_code in _NO_PERMISSION for step in refused):
-        return f"The operator lacks that permission. Someone who has it must run: {manual_command}"
+        text = "The operator lacks that permission. Someone who has it must run"
+        return _NextStep(text, manual_command)
     if _needs_old_address(ctx, consumer, problem):
         lost = inventory_if_any(ctx).get("hsm") or {}
         failback = failback_command(
@@ -232,15 +252,15 @@ def _advise_after_refusal(
             location=str(lost.get("location") or consumer.location),
             run_class=ctx.run_class,
         )
-        return (
+        text = (
             "Azure asks for the key at its old address, so another attempt would fail, too. Open a"
             f" support request with Microsoft, or, if the name {ctx.source.name} is available, move"
             " the keys to a new HSM with that name. That needs the custodians again. Without a kit,"
-            f" add the other inputs of mhsm-failback. Run: {failback}"
+            " add the other inputs of mhsm-failback"
         )
-    return (
-        f"Remove that cause first; the same request fails until then. After that: {manual_command}"
-    )
+        return _NextStep(text, failback, lead_in=". Run")
+    text = "Remove that cause first; the same request fails until then. After that"
+    return _NextStep(text, manual_command)
 
 
 def _needs_old_address(ctx: StepContext, consumer: Consumer, problem: str) -> bool:

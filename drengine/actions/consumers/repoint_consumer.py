@@ -25,6 +25,7 @@ from drengine.actions.hsm.grants import grant_command
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import warn_of_stopped_rotation
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
@@ -38,11 +39,11 @@ from drengine.model.consumers import (
 )
 from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import BRIEF, block, format_count, ok, warn
-from drengine.model.follow_up import CONSUMERS, mark_tasks
+from drengine.model.follow_up import CONSUMERS
 from drengine.model.gather import gather
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import key_and_version
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import command
 
 _BUSY_STATES: Final = ("creating", "updating")
@@ -374,15 +375,22 @@ def _task_outputs(ctx: StepContext, state: KeyState, problem: str) -> JsonObject
         or state.has_inaccessible
     ):
         fix = find_remedy(consumer, state, ctx.target, ctx.where.subscription)
-        remedy = f"To give it its key, {fix.advice}: {fix.command}"
+        advice, remedy = f"To give it its key, {fix.advice}", fix.command
     elif state.cause in (Cause.NO_ROLE, Cause.ROLE_NOT_PROVED) and consumer.principals:
         scope = f"/keys/{key_and_version(state.key_uri)[0]}"
-        grant = grant_command(ctx.target.name, consumer.principals[0], scope)
-        remedy = f"If its identity lacks the role, an HSM administrator grants it: {grant}"
+        advice = "If its identity lacks the role, an HSM administrator grants it"
+        remedy = grant_command(ctx.target.name, consumer.principals[0], scope)
     else:
-        remedy = f"Check it with an account that may read it and its key: {PROVE.manual(ctx)}"
-    task = f"owner of {consumer.name}: {problem}. {remedy}"
-    return {WORK_LEFT: [task], **mark_tasks(CONSUMERS, [task])}
+        advice, remedy = "Check it with an account that may read it and its key", PROVE.manual(ctx)
+    task = ManualTask(
+        task_id("check-consumer", ctx.root, consumer.id),
+        f"owner of {consumer.name}",
+        f"{problem}. {advice}",
+        remedy,
+        kinds=(CONSUMERS,),
+        resource=consumer.id,
+    )
+    return task_outputs(ctx, [task])
 
 
 _CONSUMER: Final = (

@@ -43,6 +43,7 @@ from drengine.actions.lookup.target import (
     require_own_target,
     target_hsm,
 )
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, InputError, UnknownOutcome
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs, Parameter, Permissions
@@ -58,7 +59,7 @@ from drengine.model.cloud import (
 from drengine.model.findings import Findings, block, ok, warn
 from drengine.model.hsm_roles import CRYPTO_USER
 from drengine.model.ids import group_id
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import command
 
 _KEYS: Final = {"practice-rsa": "RSA-HSM", "practice-ec": "EC-HSM", "practice-aes": "oct-HSM"}
@@ -332,9 +333,9 @@ def _report_failure(ctx: StepContext, why: str) -> Verified:
     """Return a passing result with a warning and a manual task for a failed trial update."""
     text = f"the trial update ({ctx.values['kind']}) of {ctx.target.name} failed: {why}"
     advice = "A recovery sends the same kind of request: find the cause before you rely on it."
-    return Verified(
-        (warn(_TRIAL_RULE, text, advice),), {WORK_LEFT: [f"Operator: {text}. {advice}"]}
-    )
+    identity = task_id("failed-trial", ctx.root, ctx.values["kind"])
+    task = ManualTask(identity, "Operator", f"{text}. {advice}", resource=ctx.target.name)
+    return Verified((warn(_TRIAL_RULE, text, advice),), task_outputs(ctx, [task]))
 
 
 def _on_source(action: Action, name: str, title: str) -> OnSource:

@@ -47,6 +47,7 @@ from drengine.actions.lookup.target import (
     target_hsm,
     was_sent,
 )
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, NotAuthorized, Waiting
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
@@ -65,6 +66,12 @@ from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.known_inputs import as_names
 from drengine.model.records import KEPT_COPY
 from drengine.model.run import WORK_LEFT, Effect, StepState
+from drengine.model.tasks import (
+    HSM_ADMINISTRATOR,
+    ManualTask,
+    store_tasks,
+    task_id,
+)
 from drengine.model.times import instant_ms
 from drengine.shell import command, subscription_option
 
@@ -385,28 +392,35 @@ def report_kept_copy(ctx: StepContext, rule: str) -> Verified:
     group = str(ctx.inputs["resource_group"])
     tasks = []
     if not was_sent(ctx.by_action.get("hsm.restore")):
-        tasks.append(
-            f"HSM administrator: {copy} has the security domain and no keys yet. Back it up, then"
-            f" restore the last backup of {source} into it, which needs no quorum (az keyvault"
-            " backup start, az keyvault restore start)"
+        text = (
+            f"{copy} has the security domain and no keys yet. Back it up, then restore the last"
+            f" backup of {source} into it, which needs no quorum (az keyvault backup start, az"
+            " keyvault restore start)"
         )
+        tasks.append(ManualTask(task_id("fill-copy", copy), HSM_ADMINISTRATOR, text, resource=copy))
+    admit = "az keyvault update-hsm --hsm-name {} -g {} --bypass AzureServices"
+    switch = (
+        "drengine plan sqlmi-repoint --class incident --input source_hsm={} --input target_hsm={}"
+        " --input resource_group={}"
+    )
     tasks += [
-        command(
-            "network team: let Azure services through the copy's firewall, or create private"
-            " endpoints: az keyvault update-hsm --hsm-name {} -g {} --bypass AzureServices",
-            copy,
-            group,
+        ManualTask(
+            task_id("admit-services", copy),
+            "network team",
+            "let Azure services through the copy's firewall, or create private endpoints",
+            command(admit, copy, group),
+            resource=copy,
         ),
-        command(
-            "operator: switch the instances to the copy, then the other consumers"
-            " (consumers-repoint), and back it up: drengine plan sqlmi-repoint --class incident"
-            " --input source_hsm={} --input target_hsm={} --input resource_group={}",
-            source,
-            copy,
-            group,
+        ManualTask(
+            task_id("switch-to-copy", copy),
+            "operator",
+            "switch the instances to the copy, then the other consumers (consumers-repoint), and"
+            " back it up",
+            command(switch, source, copy, group),
+            resource=copy,
         ),
     ]
-    return Verified((finding,), {KEPT_COPY: True, WORK_LEFT: tasks})
+    return Verified((finding,), {KEPT_COPY: True, **store_tasks(tasks, hsm=copy)})
 
 
 async def _current_copy(ctx: StepContext) -> HsmResource | None:
@@ -670,7 +684,9 @@ class DeleteCopyBackups(Action):
                 for blob in await ctx.cloud.storage.list_blobs(place, f"{folder}/"):
                     await ctx.cloud.storage.delete_blob(place, blob.name)
         except NotAuthorized as error:
-            return {WORK_LEFT: [f"Delete the copy's backups ({error.message}): {self.manual(ctx)}"]}
+            identity = task_id("delete-backups", ctx.target.name)
+            text = f"Delete the copy's backups ({error.message})"
+            return task_outputs(ctx, [ManualTask(identity, "", text, self.manual(ctx))])
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:

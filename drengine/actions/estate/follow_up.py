@@ -24,6 +24,7 @@ from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_
 from drengine.actions.consumers.remedy import IF_REFUSED
 from drengine.actions.estate.put_back import KINDS, survey
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, InputError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named
@@ -33,6 +34,7 @@ from drengine.model.follow_up import (
     CHANGES_FACT,
     CONSUMERS,
     FAILOVER_GROUPS,
+    UNRECORDED,
     accepted_ids,
     item_id,
     with_item_id,
@@ -41,7 +43,7 @@ from drengine.model.gather import each
 from drengine.model.key_state import Cause, count_with_key
 from drengine.model.known_inputs import KnownValues, as_names, given_object
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
-from drengine.model.run import WORK_LEFT, StepStatus
+from drengine.model.run import StepStatus
 from drengine.model.shapes.recovery import (
     AcceptedItem,
     ChangedKinds,
@@ -50,6 +52,7 @@ from drengine.model.shapes.recovery import (
     PlannedChange,
     PlannedChanges,
 )
+from drengine.model.tasks import ManualTask, task_id
 from drengine.runbook.suggest import did_you_mean
 from drengine.shell import command
 
@@ -272,11 +275,12 @@ class ProveProtection(ReadAction):
         by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
         compared = [*chain.from_iterable(by_kind)]
         lacking = [(kind, change) for kind, change in compared if change.next is not Next.NOTHING]
-        not_comparable, not_checked = _find_unrecorded(ctx)
+        not_comparable, unrecorded = _find_unrecorded(ctx)
+        not_checked = [f"The inventory doesn't record {KINDS[kind].title}." for kind in unrecorded]
 
         # A consumer that is stopped on purpose stays a task, and doesn't count against the result.
-        stopped = [change for _, change in lacking if _is_stopped(change)]
-        not_checked += [f"{change.title}, because it is stopped." for change in stopped]
+        stopped = [(kind, change) for kind, change in lacking if _is_stopped(change)]
+        not_checked += [f"{change.title}, because it is stopped." for _, change in stopped]
         lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)]
         lacking += not_comparable
         not_checked += [
@@ -298,20 +302,20 @@ class ProveProtection(ReadAction):
             title = format_count(len(lacking) - _MAX_LISTED, "further item")
             lacking[_MAX_LISTED:] = [("more", _manual_task(title, "the next run lists them"))]
         missing = [_missing_item(kind, change, acceptable_ids) for kind, change in lacking]
-        tasks = [_format_task(change) for _, change in lacking]
-        tasks += map(_format_task, stopped)
+        tasks = [_restore_task(kind, change) for kind, change in (*lacking, *stopped)]
         outputs = {
             "protected": not missing,
             "missing": missing,
             "accepted": [*accepted.values()],
             "not_checked": not_checked,
+            UNRECORDED: unrecorded,
             # The recovery's own tasks about these kinds leave the checklist.
             "compared": [*dict.fromkeys(kind for kind, change in compared if change.id)],
             "databases": _count_databases(compared),
             "consumers": _count_consumers(compared),
             "recovery": recovery["run"],
             "incident_at": recovery["incident_at"],
-            WORK_LEFT: tasks,
+            **task_outputs(ctx, tasks),
         }
         if not missing:
             text = f"{ctx.target.name} is protected as before"
@@ -387,10 +391,19 @@ def _describe_missing(change: Change) -> str:
     return f"{change.title} ({why})" if why else change.title
 
 
-def _format_task(change: Change) -> str:
-    """Return the text of the manual task that restores a missing item: team, item and commands."""
-    parts = (change.team, f"restore {_describe_missing(change)}", join_commands([change]))
-    return ": ".join(filter(None, parts))
+def _restore_task(kind: str, change: Change) -> ManualTask:
+    """Return the manual task that restores a missing item."""
+    commands = join_commands([change])
+    return ManualTask(
+        # Without a resource, there is something to create, or else something to compare.
+        task_id("restore", kind, change.id or bool(commands)),
+        change.team,
+        f"restore {_describe_missing(change)}",
+        commands,
+        kinds=(kind,),
+        resource=change.id,
+        repeats_switch=isinstance(change, ConsumerChange) and change.has_failed_switch,
+    )
 
 
 async def _missing_backup_and_inventory(
@@ -443,14 +456,13 @@ def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[s
     """Return what the inventory doesn't record, and so can't be compared.
 
     Returns:
-        The items that count as missing, each with its kind, and a sentence on each kind that
-        doesn't count.
+        The items that count as missing, each with its kind, and the kinds that don't count.
     """
     inventory = inventory_if_any(ctx)
     if not inventory:
         why = "no inventory from before the loss was found, so compare it with your own records"
         return [("inventory", _whole_comparison(why))], []
-    missing, not_checked = [], []
+    missing, unrecorded = [], []
     if missed := inventory.get("missed_losses"):
         why = (
             f"no inventory from before the loss that {format_names(missed)} recovered was found, so"
@@ -465,8 +477,8 @@ def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[s
             why = "the inventory could not read them, so compare them with your own records"
             missing.append((name, _manual_task(f"a comparison of {kind.title}", why)))
         else:
-            not_checked.append(f"The inventory doesn't record {kind.title}.")
-    return missing, not_checked
+            unrecorded.append(name)
+    return missing, unrecorded
 
 
 def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:

@@ -36,6 +36,7 @@ from drengine.actions.estate.code_changes import (
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import earlier_inventory, earlier_losses
 from drengine.actions.lookup.target import target_hsm
+from drengine.actions.task_outputs import task_outputs
 from drengine.ceremony.documents.terraform import ManagedResource, hcl, managed_resources
 from drengine.errors import AzureError, GuardError, InputFileError
 from drengine.files import read_file
@@ -46,9 +47,9 @@ from drengine.model.findings import BRIEF, ok, warn
 from drengine.model.gather import each, gather
 from drengine.model.inventory import Inventory
 from drengine.model.lineage import PREDECESSOR_TAG
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.documents import TerraformResource
 from drengine.model.shapes.recovery import EarlierLoss
+from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import command
 
 T = TypeVar("T")
@@ -158,11 +159,16 @@ class HandBack(ReadAction):
             )
             for kind, why in current.unread.items()
         ]
-        task = (
-            f"platform team: if Terraform or Bicep deploys {hsm.name} or its consumers, follow"
-            f" these instructions before the pipelines resume: {command('cat {}', path)}"
+        task = ManualTask(
+            task_id("hand-back", hsm.name, sha256),
+            "platform team",
+            f"if Terraform or Bicep deploys {hsm.name} or its consumers, follow these instructions"
+            " before the pipelines resume",
+            resource=hsm.id,
+            instructions=sha256,
         )
-        return Verified(tuple(findings), {"sha256": sha256, WORK_LEFT: [task]})
+        outputs = task_outputs(ctx, [task.with_instructions_at(path)])
+        return Verified(tuple(findings), {"sha256": sha256, **outputs})
 
     def manual(self, ctx: StepContext) -> str:
         del ctx

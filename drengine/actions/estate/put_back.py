@@ -240,7 +240,7 @@ async def explain_failure(ctx: StepContext, change: Change) -> Change:
     if change.state.cause in (Cause.ON_LOST_HSM, Cause.INACCESSIBLE):
         # The switch is a child run. Only that run has Azure's response, and it lists its own task.
         why = "this run tried and failed; its manual task has the cause and the next step"
-        return replace(change, why=why, commands=(), advice="")
+        return replace(change, why=why, commands=(), advice="", has_failed_switch=True)
     return change
 
 

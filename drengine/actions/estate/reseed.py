@@ -70,6 +70,7 @@ from drengine.actions.sql.reseed_checks import (
     unmet_requirements,
     with_passed_test,
 )
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, StepFailed
 from drengine.model.azure_actions import DENY_ASSIGNMENT, lock_commands
 from drengine.model.canonical import JsonObject
@@ -79,7 +80,10 @@ from drengine.model.database_status import is_inaccessible, is_online, is_restor
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.ids import group_of
 from drengine.model.listeners import DELETED_LISTENERS, listener_outputs
-from drengine.model.run import LOST_LISTENERS, WORK_LEFT
+from drengine.model.run import LOST_LISTENERS
+from drengine.model.tasks import (
+    MANUAL_TASKS,
+)
 from drengine.rules.dropping import (
     DropDecision,
     DropFacts,
@@ -695,7 +699,10 @@ class DeleteGroup(_HealFirstAction):
         if pair_state.groups:
             return Verified((finding,))  # the copies have healed
         listener = await lost_listener(ctx, pair.group, pair.primary)
-        return Verified((finding,), {DELETED_LISTENERS: [listener.to_json()]})
+        # Only the record is stored: the evidence doesn't list this task.
+        records = task_outputs(ctx, [listener.manual_task])[MANUAL_TASKS]
+        outputs = {DELETED_LISTENERS: [listener.to_json()], MANUAL_TASKS: records}
+        return Verified((finding,), outputs)
 
     def own_command(self, ctx: StepContext) -> str:
         if ctx.before.get("id"):
@@ -814,9 +821,10 @@ class CreateGroup(Action):
         pair = _pair(ctx)
         pair_state = await read_pair(ctx, pair)
         if any(map(pair.is_group, pair_state.groups)):
-            no_tasks: JsonObject = {LOST_LISTENERS: [], WORK_LEFT: []}
+            no_tasks: JsonObject = {LOST_LISTENERS: [], **task_outputs(ctx, [])}
             return Verified((ok(_RULE, f"{pair.group} exists"),), no_tasks)
-        tasks = listener_outputs([await lost_listener(ctx, pair.group, pair.primary)])
+        listener = await lost_listener(ctx, pair.group, pair.primary)
+        tasks = listener_outputs([listener]) | task_outputs(ctx, [listener.manual_task])
         if _has_healed_without_group(pair, pair_state):
             return Verified((_warn_healed_without_group(pair),), tasks)
         if not ctx.sends and not _has_reported_listener(ctx):

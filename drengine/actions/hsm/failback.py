@@ -19,6 +19,7 @@ from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import RUN_TAG, is_same_time
 from drengine.actions.lookup.target_keys import why_unusable
+from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
@@ -28,10 +29,10 @@ from drengine.model.findings import format_names, ok, warn
 from drengine.model.follow_up import protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.groups import PlannedFailover, PlannedGroup
 from drengine.model.shapes.placement import OriginalHsm
 from drengine.model.standby import standby_of
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms
 from drengine.shell import command
 
@@ -269,32 +270,39 @@ class CheckOldHsmUnused(ReadAction):
             *(f"{application} may still use it" for application in search.applications),
         )
         condition = "no database backup is left from the time when it was used"
+        task_command = ""
         if consumer_names:
             finding = warn(rule, f"{hsm.name} is still used by {format_names(consumer_names)}")
-            task = f"do not delete {hsm.name}: it is still used by {format_names(consumer_names)}"
+            name = "keep-hsm"
+            text = f"do not delete {hsm.name}: it is still used by {format_names(consumer_names)}"
         elif await _has_standby_tags(ctx, hsm.name):
             finding = ok(rule, f"no consumer of {hsm.name} was found; it can be a standby again")
-            protect_again = protect_command(ctx.root, ctx.run_class)
-            task = f"make {hsm.name} the standby of {ctx.target.name} again: {protect_again}"
+            name = "attach-standby"
+            text = f"make {hsm.name} the standby of {ctx.target.name} again"
+            task_command = protect_command(ctx.root, ctx.run_class)
         elif gaps:
             finding = warn(rule, f"{hsm.name} may still be in use: {format_names(gaps)}")
-            task = (
+            name = "watch-hsm"
+            text = (
                 f"keep {hsm.name} until {condition}, and its audit log shows no use:"
                 f" {format_names(gaps)}"
             )
         else:
             finding = ok(rule, f"nothing uses {hsm.name} any more")
-            task = (
+            name = "delete-hsm"
+            text = (
                 f"keep {hsm.name} until {condition}; then delete it, which costs its price until it"
-                f" is purged: {command('az keyvault delete --hsm-name {}', hsm.name)}"
+                " is purged"
             )
+            task_command = command("az keyvault delete --hsm-name {}", hsm.name)
         evidence = {"users": consumer_names, "gaps": list(gaps)}
-        tasks = [f"HSM administrator: {task}"]
+        identity = task_id(name, hsm.name)
+        tasks = [ManualTask(identity, HSM_ADMINISTRATOR, text, task_command, resource=hsm.name)]
         tasks += [
             stopped_task(ctx, stopped.instance.id, stopped.protector_uri)
             for stopped in search.protected_by_hsm().stopped
         ]
-        return Verified((finding,), {WORK_LEFT: tasks}, evidence)
+        return Verified((finding,), task_outputs(ctx, tasks), evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return command("drengine inventory --hsm {} --out inventory.json", ctx.source.name)

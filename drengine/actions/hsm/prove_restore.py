@@ -28,6 +28,7 @@ from drengine.actions.lookup.inventory import (
     public_digest,
 )
 from drengine.actions.lookup.target import keys_of
+from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
@@ -39,8 +40,9 @@ from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry, RoleEntry
 from drengine.model.known_inputs import as_names
-from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, WORK_LEFT
+from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE
 from drengine.model.shapes.plan import backup_taken_at
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.rules.roles import MAX_ROLES_SHOWN, removal_caution, removal_command, role_name
 from drengine.shell import command
 
@@ -122,7 +124,7 @@ class ProveKeys(ReadAction):
             *_extra_key_findings(sorted(keys.keys() - recorded), str(taken_at)),
             *_key_findings(rows),
         )
-        outputs = {WORK_LEFT: [*_missing_key_tasks(ctx, missing, inventory)]} if missing else {}
+        outputs = task_outputs(ctx, _missing_key_tasks(ctx, missing, inventory)) if missing else {}
         return Verified(findings, outputs, evidence)
 
     def manual(self, ctx: StepContext) -> str:
@@ -248,16 +250,23 @@ def _missing_key_findings(
 
 def _missing_key_tasks(
     ctx: StepContext, missing: Sequence[Mapping[str, Any]], inventory: Inventory
-) -> Iterator[str]:
+) -> Iterator[ManualTask]:
     """Yield a manual task for the missing keys, and one for each consumer that uses such a key."""
-    yield f"key owner: check that no one needs them: {_describe_missing_keys(ctx, missing)}"
     missing_ids = {(str(row["name"]).lower(), str(row["version"])) for row in missing}
+    yield ManualTask(
+        task_id("missing-keys", *sorted(missing_ids)),
+        "key owner",
+        f"check that no one needs them: {_describe_missing_keys(ctx, missing)}",
+    )
     for consumer in inventory.get("consumers") or ():
         name, version = parse_key_version(str(consumer.get("used_uri") or consumer.get("key_uri")))
         if (name.lower(), version.lower()) in missing_ids:
-            yield (
-                f"key owner: {consumer['name']} uses the key {name}, which is not"
-                f" {_searched_place(ctx)}"
+            resource = str(consumer.get("id") or consumer["name"])
+            yield ManualTask(
+                task_id("missing-key-in-use", resource, name, version),
+                "key owner",
+                f"{consumer['name']} uses the key {name}, which is not {_searched_place(ctx)}",
+                resource=resource,
             )
 
 
@@ -415,7 +424,7 @@ class ProveRoles(ReadAction):
             )
             findings.append(warn("roles", text, f"Compare them later: {list_command}"))
         tasks = [*_unknown_role_tasks(ctx, unknown_roles, owners)][:MAX_ROLES_SHOWN]
-        return Verified(tuple(findings), {WORK_LEFT: tasks} if tasks else {}, evidence)
+        return Verified(tuple(findings), task_outputs(ctx, tasks) if tasks else {}, evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return f"az keyvault role assignment list --hsm-name {ctx.target.name}"
@@ -451,7 +460,7 @@ async def _find_owners(ctx: StepContext, inventory: Inventory) -> dict[str, str]
 
 def _unknown_role_tasks(
     ctx: StepContext, roles: Sequence[list[str]], owners: Mapping[str, str]
-) -> Iterator[str]:
+) -> Iterator[ManualTask]:
     """Yield a manual task for each [scope, role, principal] that the inventory doesn't have.
 
     If the principal is a consumer's identity (in `owners`), the task doesn't advise removing the
@@ -459,18 +468,18 @@ def _unknown_role_tasks(
     """
     for scope, role, principal in roles:
         owner = owners.get(principal.lower())
-        task = (
-            f"HSM administrator: when the keys were back, {owner or principal} was"
-            f" {role_name(role)} at {scope}, which the inventory does not know."
+        identity = task_id("unknown-role", ctx.target.name, scope, role, principal)
+        text = (
+            f"when the keys were back, {owner or principal} was {role_name(role)} at {scope}, which"
+            " the inventory does not know."
         )
         if owner is None:
+            text += f" {removal_caution(principal)}. If the role is not intended, remove it"
             delete = removal_command(ctx.target.name, scope, role, principal)
-            yield (
-                f"{task} {removal_caution(principal)}. If the role is not intended, remove it:"
-                f" {delete}"
-            )
+            yield ManualTask(identity, HSM_ADMINISTRATOR, text, delete, resource=principal)
         elif role.lower() != CRYPTO_SERVICE_USER:
-            yield f"{task} Check whether it needs that role; it must stay able to use its key"
+            text += " Check whether it needs that role; it must stay able to use its key"
+            yield ManualTask(identity, HSM_ADMINISTRATOR, text, resource=principal)
 
 
 def _keys_to_compare(ctx: StepContext, inventory: Inventory) -> list[str]:

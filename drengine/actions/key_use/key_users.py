@@ -7,6 +7,7 @@ never an error: it is returned as a gap (an unchecked scope), and the caller dec
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, cast
 
 from drengine.actions.action import StepContext
@@ -26,11 +27,13 @@ from drengine.model.key_users import (
     KeyUsers,
     ListedResource,
     StoppedInstance,
+    find_gap_remedy,
     list_path,
-    with_remedy,
+    principal_of,
 )
 from drengine.model.plan import CloudIdentity
 from drengine.model.stopped import STARTING, likely_protector
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 
 _THROTTLED: Final = 429
 MANY_INSTANCES: Final = 250
@@ -217,9 +220,22 @@ def affects_everything(error: AzureError) -> bool:
     return error.transient and error.status in (0, _THROTTLED)
 
 
-def gap_task(gap: str) -> str:
-    """Return the manual task for an unchecked scope or unknown principal, described in `gap`."""
-    return f"HSM administrator: check whether this hides a consumer: {with_remedy(gap)}"
+def gap_task(gap: str, subject: str = "") -> ManualTask:
+    """Return the manual task for an unchecked scope or unknown principal, described in `gap`.
+
+    Parameters:
+        subject: its entry in `KeyUsers.gap_subjects`, which doesn't depend on the wording.
+    """
+    text = f"check whether this hides a consumer: {gap}"
+    task = ManualTask(
+        task_id("unchecked", subject or principal_of(gap) or gap), HSM_ADMINISTRATOR, text
+    )
+    remedy = find_gap_remedy(gap)
+    if remedy is None:
+        return task
+    if remedy.advice:
+        text += f". {remedy.advice}"
+    return replace(task, text=text, command=remedy.command, lead_in=f". {remedy.purpose}")
 
 
 def instances_path(subscription: str) -> str:

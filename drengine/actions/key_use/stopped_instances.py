@@ -13,6 +13,7 @@ from drengine.model.gather import each
 from drengine.model.ids import part_of_id
 from drengine.model.key_state import Remedy
 from drengine.model.stopped import start_command
+from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.shell import command
 
 
@@ -60,11 +61,17 @@ def remedy_after_start(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
     return Remedy(f"switch it to {hsm.name} at once ({next_step})", switch)
 
 
-def stopped_task(ctx: StepContext, instance_id: str, key_uri: str) -> str:
+def stopped_task(ctx: StepContext, instance_id: str, key_uri: str) -> ManualTask:
     """Return the manual task that a run leaves for a stopped instance."""
     remedy = remedy_for_stopped(instance_id, key_uri, ctx.target, ctx.where.subscription)
     name = short_name(instance_id)
-    return f"database owner: {name} is stopped; {remedy.advice}: {remedy.command}"
+    return ManualTask(
+        task_id("stopped-instance", instance_id, key_uri, ctx.target.name),
+        DATABASE_OWNER,
+        f"{name} is stopped; {remedy.advice}",
+        remedy.command,
+        resource=instance_id,
+    )
 
 
 def revalidate_instance_command(instance_id: str) -> str:

@@ -42,6 +42,7 @@ from drengine.actions.keys.retiring import (
 )
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.sql.protectors import link_spec
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
@@ -57,7 +58,8 @@ from drengine.model.catalogue import (
 from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
-from drengine.model.run import WORK_LEFT
+from drengine.model.read_tasks import tasks_in
+from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.shell import command
 
 _LOG_DELAY_MS: Final = 20 * 60_000
@@ -218,15 +220,16 @@ class ChangeLinks(Action):
         text = f"not {'linked' if self.links else 'unlinked'} at {names}, for lack of another key"
         outputs = {_REFUSED: sorted({*_refused_by(ctx), *refused_by})}
         if self.links:  # `CheckRetired` lists the links that remain, but not the missing ones
-            earlier_tasks = ctx.outputs.get(ctx.step, {}).get(WORK_LEFT, ())
-            outputs[WORK_LEFT] = [*earlier_tasks, self.manual_task(ctx, left)]
+            earlier_tasks = tasks_in(ctx.outputs.get(ctx.step, {}))
+            outputs |= task_outputs(ctx, [*earlier_tasks, self.manual_task(ctx, left)])
         return Verified((warn("key-links", text),), outputs, more=len(left) < len(pending))
 
-    def manual_task(self, ctx: StepContext, indexes: Iterable[int]) -> str:
+    def manual_task(self, ctx: StepContext, indexes: Iterable[int]) -> ManualTask:
         """Return the task for the planned rows whose change an instance refused."""
         verb = "link" if self.links else "unlink"
         commands = self.manual(replace(ctx, before={"rows": sorted(indexes)}))
-        return f"database owner: once the instance has its other key, {verb} this one: {commands}"
+        text = f"once the instance has its other key, {verb} this one"
+        return ManualTask(task_id(f"{verb}-key", commands), DATABASE_OWNER, text, commands)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Block until the last round's changes are listed; ask for another round if any remain."""
@@ -486,11 +489,17 @@ class CheckRetired(ReadAction):
         tasks += _ignored_database_tasks(ctx)
         if standby_rows := await _find_rows(ctx, _standby_rows(ctx), linked=True):
             unlink = UNLINK_STANDBYS.manual(replace(ctx, before={"rows": sorted(standby_rows)}))
-            tasks.insert(0, f"database owner: unlink the standby's copy of the key: {unlink}")
+            task = ManualTask(
+                task_id("unlink-standby-key", unlink),
+                DATABASE_OWNER,
+                "unlink the standby's copy of the key",
+                unlink,
+            )
+            tasks.insert(0, task)
         tasks += map(gap_task, (await observe_gaps(ctx))["gaps"])
         return Verified(
             (ok("retired", f"{text}: {versions}"),),
-            {WORK_LEFT: tasks} if tasks else {},
+            task_outputs(ctx, tasks) if tasks else {},
             {"versions": sorted(retiring.versions)},
         )
 
@@ -499,15 +508,18 @@ class CheckRetired(ReadAction):
         return command("az keyvault key list-versions --hsm-name {} -n {}", ctx.target.name, name)
 
 
-def _ignored_database_tasks(ctx: StepContext) -> Iterator[str]:
+def _ignored_database_tasks(ctx: StepContext) -> Iterator[ManualTask]:
     """Yield a manual task for each ignored outage: the databases' logs were never checked."""
     for outage in recorded_outages(ctx):
         instance = short_name(outage["instance"])
         names = format_names([f"{instance}/{name}" for name in outage["databases"]])
-        yield (
-            f"database owner: once {outage['key']} is available again, check {names}. A database"
+        yield ManualTask(
+            task_id("check-databases", outage["instance"], outage["key"], *outage["databases"]),
+            DATABASE_OWNER,
+            f"once {outage['key']} is available again, check {names}. A database"
             f" that stays inaccessible may need a retired version of {ctx.plan['retiring']['key']}:"
-            " have that enabled and linked again"
+            " have that enabled and linked again",
+            resource=outage["instance"],
         )
 
 
@@ -610,25 +622,27 @@ def _disable_command(ctx: StepContext, standby: Mapping[str, Any], versions: Seq
     return " && ".join(command(text, standby["name"], key, version) for version in versions)
 
 
-async def _find_standby_tasks(ctx: StepContext) -> list[str]:
+async def _find_standby_tasks(ctx: StepContext) -> list[ManualTask]:
     """Return the manual tasks that remain on the standbys, and on HSMs that may be standbys."""
     standbys = _planned_standbys(ctx)
     enabled = await each(lambda standby: _enabled_versions(ctx, standby), standbys)
     tasks = [
-        text for pair in zip(standbys, enabled, strict=True) for text in _standby_tasks(ctx, *pair)
+        task for pair in zip(standbys, enabled, strict=True) for task in _standby_tasks(ctx, *pair)
     ]
     key = ctx.plan["retiring"]["key"]
     for name, why in (ctx.plan["retiring"].get("unknown_standbys") or {}).items():
-        tasks.append(
-            f"security officer: if {name} is a standby of {ctx.target.name}, it still has the key"
-            f" {key} enabled. Retire it there, too. It could not be checked: {why}"
+        text = (
+            f"if {name} is a standby of {ctx.target.name}, it still has the key {key} enabled."
+            f" Retire it there, too. It could not be checked: {why}"
         )
+        identity = task_id("check-standby", name, key)
+        tasks.append(ManualTask(identity, "security officer", text, resource=name))
     return tasks
 
 
 def _standby_tasks(
     ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | None
-) -> Iterator[str]:
+) -> Iterator[ManualTask]:
     """Yield the manual tasks that a key's retirement leaves for one standby HSM.
 
     If the standby has taken over, the task is to retire the key there, too. Otherwise the tasks are
@@ -638,11 +652,17 @@ def _standby_tasks(
     name = standby["name"]
     key = ctx.plan["retiring"]["key"]
     if standby["in_use"]:
-        yield command(
-            f"security officer: {name} has taken over from {ctx.target.name} before, and may have"
-            " the same key. Retire it there, too: drengine plan key-retirement --class {} --input"
-            " hsm={} --input key={} --input versions=VERSIONS",
-            *(ctx.run_class, name, key),
+        retire = (
+            "drengine plan key-retirement --class {} --input hsm={} --input key={} --input"
+            " versions=VERSIONS"
+        )
+        yield ManualTask(
+            task_id("retire-key", name, key),
+            "security officer",
+            f"{name} has taken over from {ctx.target.name} before, and may have the same key."
+            " Retire it there, too",
+            command(retire, ctx.run_class, name, key),
+            resource=name,
         )
         return
     if enabled is None:
@@ -652,18 +672,25 @@ def _standby_tasks(
         to_disable = enabled
         state = "still has the compromised key enabled"
     if to_disable:
-        disable = _disable_command(ctx, standby, to_disable)
-        yield f"security officer: the standby {name} {state}. Disable the key there: {disable}"
+        yield ManualTask(
+            task_id("disable-key", name, key, *to_disable),
+            "security officer",
+            f"the standby {name} {state}. Disable the key there",
+            _disable_command(ctx, standby, to_disable),
+            resource=name,
+        )
     why = (
         "it can't take over until it has the new version of the key"
         if ctx.inputs.get("compromised")
         else "it keeps the key enabled until then, and a person must approve this refresh"
     )
-    yield f"operator: refresh the standby {name} now, because {why}: " + command(
+    refresh = command(
         "drengine plan mhsm-standby-refresh --class {} --input source_hsm={} --input standby_hsm={}"
         " --input resource_group={} --input container_url=URL --input storage_identity=IDENTITY",
         *(ctx.run_class, ctx.target.name, name, standby["resource_group"]),
     )
+    text = f"refresh the standby {name} now, because {why}"
+    yield ManualTask(task_id("refresh-standby", name), "operator", text, refresh, resource=name)
 
 
 class DisableOnStandbys(Action):

@@ -14,10 +14,12 @@ from typing import Any, ClassVar, Final
 
 from drengine.actions.action import Action, StepContext, Verified
 from drengine.actions.lookup.target import target_hsm
+from drengine.actions.task_outputs import task_outputs
 from drengine.model.canonical import JsonObject
 from drengine.model.cloud import HsmResource
 from drengine.model.findings import warn
-from drengine.model.run import WORK_LEFT
+from drengine.model.read_tasks import tasks_in
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 
 FIREWALL: Final = "firewall"
 PUBLIC_ACCESS: Final = "public network access"
@@ -104,14 +106,17 @@ class UpdateHsm(Action):
         if not text:
             return verified
         advice = "Set them back, unless someone changed them on purpose."
-        tasks: Any = verified.outputs.get(WORK_LEFT) or ()
+        task = ManualTask(
+            task_id("side-effects", ctx.run, ctx.step),
+            HSM_ADMINISTRATOR,
+            f"during an update, {text}. {advice}",
+            resource=hsm.id,
+        )
+        tasks = task_outputs(ctx, [*tasks_in(verified.outputs), task])
         return replace(
             verified,
             findings=(*verified.findings, warn("other-settings", text, advice)),
-            outputs={
-                **verified.outputs,
-                WORK_LEFT: [*tasks, f"HSM administrator: during an update, {text}. {advice}"],
-            },
+            outputs={**verified.outputs, **tasks},
         )
 
 

@@ -34,6 +34,7 @@ from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import host_of
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
@@ -43,9 +44,10 @@ from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.known_inputs import KnownValues
 from drengine.model.resources import Change, Next
-from drengine.model.run import PROVED_BY_USE, WORK_LEFT, StepStatus
+from drengine.model.run import PROVED_BY_USE, StepStatus
 from drengine.model.shapes.regions import SecondRegion
 from drengine.model.standby import MONTHLY_COST
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.rules.regions import EXCLUDED_REGIONS, extendable
 from drengine.shell import command, subscription_option
 
@@ -229,12 +231,16 @@ async def _verify_without_region(ctx: StepContext, hsm: HsmResource, why: str) -
         f"the keys are not proved in {region}: {why}. {_count_used(rows)} at {host}, but which"
         " region answered is not known"
     )
-    task = (
-        f"HSM administrator: from a machine in {region}, check that {hsm.name} responds and lists"
-        f" its keys, because this run couldn't reach that region: {PROVE_REGION.manual(ctx)}"
+    task = ManualTask(
+        task_id("check-region", hsm.name, region),
+        HSM_ADMINISTRATOR,
+        f"from a machine in {region}, check that {hsm.name} responds and lists its keys, because"
+        " this run couldn't reach that region",
+        PROVE_REGION.manual(ctx),
+        resource=hsm.id,
     )
     unproved = warn(_REPLICATED, text, f"Use a key from a machine in {region}.")
-    return Verified((unproved,), {WORK_LEFT: [task]}, {"live_keys": rows})
+    return Verified((unproved,), task_outputs(ctx, [task]), {"live_keys": rows})
 
 
 async def _use_keys(ctx: StepContext, hsm: HsmResource, host: str) -> list[dict[str, Any]]:

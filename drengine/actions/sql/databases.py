@@ -44,27 +44,31 @@ from drengine.actions.sql.protectors import (
     may_refuse_key,
     start_revalidation,
 )
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, Waiting
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Permissions, Repeat
 from drengine.model.cloud import KeyLoss, Operation, OperationState, OperationStatus
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
-from drengine.model.follow_up import ALL_KNOWN, FAILOVER_GROUPS, mark_tasks, protect_command
+from drengine.model.follow_up import ALL_KNOWN, FAILOVER_GROUPS, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of
 from drengine.model.keep_known import last_read_at
 from drengine.model.known_inputs import given_object
 from drengine.model.listeners import LostListener, listener_outputs
 from drengine.model.outcome import LOSSES, Loss
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 from drengine.shell import command
 
-_LOST_WHEN_LATE: Final = (
-    "database owner: the key was restored after the auto-heal deadline. Run mhsm-protect-again,"
-    " which restores from the inventory what Azure loses then: failover group settings, tags and"
-    " retention policies. The databases' point-in-time history may be lost"
+_LOST_WHEN_LATE: Final = ManualTask(
+    task_id("late-heal"),
+    DATABASE_OWNER,
+    "the key was restored after the auto-heal deadline. Run mhsm-protect-again, which restores from"
+    " the inventory what Azure loses then: failover group settings, tags and retention policies."
+    " The databases' point-in-time history may be lost",
+    kinds=(FAILOVER_GROUPS, ALL_KNOWN),
 )
 
 
@@ -141,21 +145,23 @@ def inaccessible_before_incident(ctx: StepContext, group: Mapping[str, Any]) -> 
     )
 
 
-def warn_of_earlier_loss(ctx: StepContext, databases: Sequence[str]) -> Finding:
-    """Return the manual task for databases that were inaccessible before this loss."""
-    text = (
-        f"database owner: already inaccessible in the inventory, before this loss:"
-        f" {format_names(databases)}. Restore them from a backup; or, if they are the copies of a"
-        " former"
-        " secondary, run mhsm-protect-again and wait for the seeding"
+def report_earlier_loss(ctx: StepContext, databases: Sequence[str]) -> tuple[Finding, ManualTask]:
+    """Return the warning and the task for databases that were inaccessible before this loss."""
+    task = ManualTask(
+        task_id("earlier-loss", *sorted(databases)),
+        DATABASE_OWNER,
+        f"already inaccessible in the inventory, before this loss: {format_names(databases)}."
+        " Restore them from a backup; or, if they are the copies of a former secondary, run"
+        " mhsm-protect-again and wait for the seeding",
+        kinds=(FAILOVER_GROUPS,),
     )
-    return warn("seeding", text, protect_command(ctx.root, ctx.run_class))
+    return warn("seeding", task.sentence, protect_command(ctx.root, ctx.run_class)), task
 
 
-def warn_of_reseeding(
+def report_reseeding(
     ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]
-) -> Finding:
-    """Return the manual task for the databases of a secondary that aren't online yet."""
+) -> tuple[Finding, ManualTask]:
+    """Return the warning and the task for the databases of a secondary that aren't online yet."""
     failover_group = group.get("failover_group") or {}
     name = str(failover_group.get("name") or "the failover group")
     text = (
@@ -164,13 +170,16 @@ def warn_of_reseeding(
         " copies."
         f" Unless they heal, it drops them and creates {name} again, and waits for the seeding"
     )
-    return warn(
+    warning = warn(
         "seeding",
         text,
         "Don't drop them manually: the runbook says what is missing if it can't reseed the group."
         " Where SQL refuses to drop one (CannotDropDatabaseAKVError), link and revalidate the key"
         f" first.   {protect_command(ctx.root, ctx.run_class)}",
     )
+    identity = task_id("reseed", *sorted(databases))
+    resource = str(failover_group.get("name") or "")
+    return warning, ManualTask(identity, "", text, kinds=(FAILOVER_GROUPS,), resource=resource)
 
 
 class Reevaluate(Action):
@@ -316,15 +325,15 @@ async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
         ctx.sends and not given_object(ctx.inputs, "approved") and await _is_past_auto_heal(ctx)
     )
     listeners = await _lost_listeners(ctx)
-    outputs = listener_outputs(listeners)
+    tasks = [listener.manual_task for listener in listeners]
     lost: list[tuple[Loss, str]] = []
     if reports_late_heal:
-        outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), _LOST_WHEN_LATE]
-        outputs |= mark_tasks(f"{FAILOVER_GROUPS} {ALL_KNOWN}", [_LOST_WHEN_LATE])
+        tasks.append(_LOST_WHEN_LATE)
         lost += [(Loss.HISTORY, name) for name in await _revalidated_primaries(ctx)]
     lost += [(Loss.FAILOVER_GROUP, listener.group) for listener in listeners]
     losses = [{"kind": str(kind), "name": name} for kind, name in lost]
     findings = (finding, *map(_warn_of_lost_group, listeners))
+    outputs = listener_outputs(listeners) | task_outputs(ctx, tasks) if tasks else {}
     return Verified(findings, outputs, {LOSSES: losses} if losses else {})
 
 

@@ -24,13 +24,14 @@ from drengine.actions.lookup.step_instance import az_instance, key_on_target, me
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import InstanceKey, Operation
 from drengine.model.findings import block, ok, warn
 from drengine.model.gather import each, gather
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import subscription_option
 
 
@@ -234,17 +235,26 @@ class NameUnlinked(ReadAction):
             for member in group["members"]
             if member["id"] not in stopped
         ]
-        problems = [problem for problem in await each(describe_problem, members) if problem]
-        problems += [
-            f"{name} is stopped, so no key was linked" for name in sorted(stopped.values())
-        ]
+        described = zip(members, await each(describe_problem, members), strict=True)
+        problems = {str(member["id"]): problem for (_, member), problem in described if problem}
+        for instance_id in sorted(stopped, key=stopped.__getitem__):
+            problems[instance_id] = f"{stopped[instance_id]} is stopped, so no key was linked"
         if not problems:
             text = f"the keys are linked to every instance ({len(members)})"
             return Verified((ok("linked", text),))
         text = f"{len(problems)} of {len(members) + len(stopped)} instances may lack keys"
         text += f" of {ctx.target.name}"
-        tasks = [f"{problem}. The next refresh of the standby links them" for problem in problems]
-        return Verified((warn("linked", f"{text}: {'; '.join(problems)}"),), {WORK_LEFT: tasks})
+        tasks = [
+            ManualTask(
+                task_id("unlinked-keys", instance_id, ctx.target.name),
+                "",
+                f"{problem}. The next refresh of the standby links them",
+                resource=instance_id,
+            )
+            for instance_id, problem in problems.items()
+        ]
+        finding = warn("linked", f"{text}: {'; '.join(problems.values())}")
+        return Verified((finding,), task_outputs(ctx, tasks))
 
     def manual(self, ctx: StepContext) -> str:
         del ctx

@@ -31,11 +31,12 @@ from drengine.actions.sql.compare_settings import (
 )
 from drengine.actions.sql.group_history import find_failovers, former_roles
 from drengine.actions.sql.group_history import recorded_groups as groups_of_inventory
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, NotAuthorized
 from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import DEFAULT_VALIDITY_SECONDS, Database, expiry_text, group_policy
 from drengine.model.findings import BRIEF, Finding, format_names, ok, warn
-from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks, protect_command
+from drengine.model.follow_up import FAILOVER_GROUPS, protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import is_same_id, part_of_id
 from drengine.model.inventory import InstanceEntry, objects_in
@@ -44,7 +45,7 @@ from drengine.model.outcome import LOSSES, Loss
 from drengine.model.records import expand_excerpts
 from drengine.model.resources import Change, Next, join_commands
 from drengine.model.retention import long_term
-from drengine.model.run import WORK_LEFT
+from drengine.model.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.key_access import EXPIRED
 from drengine.shell import command, new_version_command
@@ -56,19 +57,19 @@ _LOSS_NAMES: Final = {
     Loss.RETENTION: "long-term retention policies",
     Loss.TAGS: "database tags",
 }
-_RESTORED_AS: Final = {Loss.FAILOVER_GROUP: FAILOVER_GROUPS, Loss.RETENTION: "retention"}
-"""Maps a loss to the kind of resource that a follow-up run compares to close its task."""
+_RETENTION: Final = "retention"
+"""The kind of resource that a follow-up run compares to close a task about retention."""
 
 _MAX_LISTED_TASKS: Final = 200
 """No one reads thousands of tasks, and they don't fit into a journal record."""
 
 
 class _LostSetting(NamedTuple):
-    """Losses of one kind, with their manual task. The task is empty if another step reports it."""
+    """Losses of one kind, with their manual task. The task is None if another step reports it."""
 
     kind: Loss
     names: Sequence[str]
-    task: str
+    task: ManualTask | None
     listener: LostListener | None = None
 
 
@@ -110,8 +111,8 @@ class LostSettings(ReadAction):
         lost_items = [
             {"kind": str(loss.kind), "name": name} for loss in losses for name in loss.names
         ]
-        evidence = {"lost": tasks, LOSSES: lost_items}
-        return Verified((finding, *notes), _task_outputs(losses, tasks), evidence)
+        evidence = {"lost": [task.sentence for task in tasks], LOSSES: lost_items}
+        return Verified((finding, *notes), _task_outputs(ctx, losses, tasks), evidence)
 
     def manual(self, ctx: StepContext) -> str:
         del ctx
@@ -137,24 +138,21 @@ def _warn_of_losses(
     return warn("settings", text, advice, **{BRIEF: ""})
 
 
-def _task_outputs(losses: Sequence[_LostSetting], tasks: list[str]) -> dict[str, Any]:
-    """Return the outputs that list the manual tasks, and mark those that a follow-up can close.
+def _task_outputs(
+    ctx: StepContext, losses: Sequence[_LostSetting], tasks: list[ManualTask]
+) -> dict[str, Any]:
+    """Return the outputs that list the manual tasks and the lost listeners.
 
     Only the first `_MAX_LISTED_TASKS` are listed, followed by a count of the others. The tasks for
     the listeners of lost failover groups come first.
     """
     listed = tasks[:_MAX_LISTED_TASKS]
     if omitted_count := len(tasks) - len(listed):
-        listed.append(
-            f"database owner: {omitted_count} more of the same kind; the evidence has them all"
-        )
-    outputs = listener_outputs(loss.listener for loss in losses if loss.listener)
-    outputs[WORK_LEFT] = [*outputs.get(WORK_LEFT, ()), *listed]
-    closable: dict[str, Any] = {}
-    for loss in losses:
-        if loss.kind in _RESTORED_AS and loss.task in listed:
-            closable = mark_tasks(_RESTORED_AS[loss.kind], [loss.task], closable)
-    return outputs | closable
+        text = f"{omitted_count} more of the same kind; the evidence has them all"
+        listed.append(ManualTask(task_id("more-losses", ctx.run), DATABASE_OWNER, text))
+    listeners = [loss.listener for loss in losses if loss.listener]
+    listener_tasks = [listener.manual_task for listener in listeners]
+    return listener_outputs(listeners) | task_outputs(ctx, [*listener_tasks, *listed])
 
 
 async def _members_with_current_roles(
@@ -180,7 +178,7 @@ async def _members_with_current_roles(
 async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListener:
     """Return the dead listener of a failover group that is gone, with its manual task.
 
-    A step reports the task with `listener_outputs`. A failed read raises nothing: the listener is
+    A step reports it with `listener_outputs`. A failed read raises nothing: the listener is
     dead all the same, but the result then names no host that works.
 
     Parameters:
@@ -241,7 +239,7 @@ async def _find_groups_lost_before_plan(
         if failovers.forced_at or failovers.planned_at:
             # Either member may have the last writes, so neither is named as the one to use.
             listener = LostListener.without_primary(recorded.name, str(primary.get("fqdn") or ""))
-            lost.append(_LostSetting(Loss.FAILOVER_GROUP, [recorded.name], "", listener))
+            lost.append(_LostSetting(Loss.FAILOVER_GROUP, [recorded.name], None, listener))
         else:
             lost.append(await _describe_lost_group(ctx, recorded.name, primary, secondary))
     return lost
@@ -252,24 +250,32 @@ async def _describe_lost_group(
 ) -> _LostSetting:
     """Return the loss of a failover group, with the task to create it again.
 
-    The task is empty if the secondary has inaccessible databases: the step `proof.databases` then
+    There is no task if the secondary has inaccessible databases: the step `proof.databases` then
     reports the task to reseed them.
     """
     listener = await lost_listener(ctx, name, str(primary["id"]))
     if await ctx.cloud.sql.inaccessible(str(secondary["id"])):
-        return _LostSetting(Loss.FAILOVER_GROUP, [name], "", listener)
-    task = f"database owner: create the failover group {name} again; its secondary must be"
+        return _LostSetting(Loss.FAILOVER_GROUP, [name], None, listener)
     policies = (
         group_policy(view.get("policy")) for view in recorded_group_views(ctx, primary["id"])
     )
-    task += f" empty{_format_group_creation(name, primary, secondary, next(policies, {}))}"
+    lead_in, create = _group_creation(name, primary, secondary, next(policies, {}))
+    task = ManualTask(
+        task_id("create-group", name, primary["id"]),
+        DATABASE_OWNER,
+        f"create the failover group {name} again; its secondary must be empty",
+        create,
+        lead_in,
+        kinds=(FAILOVER_GROUPS,),
+        resource=name,
+    )
     return _LostSetting(Loss.FAILOVER_GROUP, [name], task, listener)
 
 
-def _format_group_creation(
+def _group_creation(
     name: str, primary: Mapping[str, Any], secondary: Mapping[str, Any], policy: Mapping[str, Any]
-) -> str:
-    """Return the end of the task to create a group: the command, with its leading punctuation.
+) -> tuple[str, str]:
+    """Return the words that introduce the command to create a group, and that command.
 
     The command is for PowerShell if the partner is in another subscription, which az can't name.
     """
@@ -278,15 +284,15 @@ def _format_group_creation(
     names = primary["name"], secondary["name"], short_name(secondary["resource_group"])
     if subscription.lower() == partner_subscription.lower():
         create = command(
-            ": az sql instance-failover-group create -g {} -n {} --mi {} --partner-mi {}"
+            "az sql instance-failover-group create -g {} -n {} --mi {} --partner-mi {}"
             " --partner-resource-group {}",
             *(primary["resource_group"], name, *names),
         )
-        return create + _format_policy_options(
+        return "", create + _format_policy_options(
             policy, "--failover-policy", "--grace-period", "--secondary-type"
         )
     create = command(
-        ". In Azure PowerShell: Set-AzContext -Subscription {};"
+        "Set-AzContext -Subscription {};"
         " New-AzSqlDatabaseInstanceFailoverGroup -ResourceGroupName {} -Name {}"
         " -PrimaryManagedInstanceName {} -PartnerManagedInstanceName {}"
         " -PartnerResourceGroupName {} -PartnerSubscriptionId {} -Location {} -PartnerRegion {}",
@@ -296,7 +302,7 @@ def _format_group_creation(
     options = _format_policy_options(
         policy, "-FailoverPolicy", "-GracePeriodWithDataLossHours", "-SecondaryType"
     )
-    return create + options
+    return ". In Azure PowerShell", create + options
 
 
 def _format_policy_options(policy: Mapping[str, Any], *names: str) -> str:
@@ -395,7 +401,7 @@ async def _find_with_long_term_backups(
     return sorted(name for name in names if name.lower() in unrecorded)
 
 
-def _key_tasks(ctx: StepContext) -> Iterator[str]:
+def _key_tasks(ctx: StepContext) -> Iterator[ManualTask]:
     """Yield the manual tasks for the keys that had a problem when the run first read them.
 
     An expired key, whose date the run only extends, must be rotated. Instances on a version with
@@ -408,12 +414,21 @@ def _key_tasks(ctx: StepContext) -> Iterator[str]:
         if key["problem"] == EXPIRED:
             validity_seconds = key.get("validity_seconds") or DEFAULT_VALIDITY_SECONDS
             expires = expiry_text(validity_seconds, ctx.now_ms)
-            create = new_version_command(ctx.target.name, name, expires)
-            yield f"HSM administrator: rotate {name}: its new date is 90 days away: {create}"
+            yield ManualTask(
+                task_id("rotate-key", key["name"]),
+                HSM_ADMINISTRATOR,
+                f"rotate {name}: its new date is 90 days away",
+                new_version_command(ctx.target.name, name, expires),
+                resource=name,
+            )
         if key["problem"] and key["newer"]:
-            yield (
-                f"database owner: switch the instances that use {key['name']} to the newest version"
-                f" of that key, {key['newer']}: az sql mi tde-key set -t AzureKeyVault -k KEY_ID"
+            yield ManualTask(
+                task_id("use-newest-version", key["name"], key["newer"]),
+                DATABASE_OWNER,
+                f"switch the instances that use {key['name']} to the newest version of that key,"
+                f" {key['newer']}",
+                "az sql mi tde-key set -t AzureKeyVault -k KEY_ID",
+                resource=name,
             )
 
 
@@ -428,11 +443,13 @@ def _describe_lost_history(
     if without_history:
         databases = [database.name for database in without_history]
         since = max(database.restorable_since for database in without_history)
-        task = (
-            f"database owner: note that {format_names(databases)} of {member['name']} can be"
-            " restored only"
-            f" to a time after {utc_seconds(_instant_ms_or_zero(since))}; nothing brings the"
-            " earlier history back"
+        task = ManualTask(
+            task_id("lost-history", member["id"], since, *sorted(databases)),
+            DATABASE_OWNER,
+            f"note that {format_names(databases)} of {member['name']} can be restored only to a"
+            f" time after {utc_seconds(_instant_ms_or_zero(since))}; nothing brings the earlier"
+            " history back",
+            resource=member["id"],
         )
         yield _LostSetting(Loss.HISTORY, [f"{member['name']}/{name}" for name in databases], task)
 
@@ -449,7 +466,13 @@ async def _find_shortened_retention(
     try:
         all_changes = await retention_changes_of(ctx, recorded, online_only=True)
     except NotAuthorized as error:
-        task = f"database owner: compare the backup retention with the inventory: {error.message}"
+        task = ManualTask(
+            task_id("compare-retention", recorded["id"]),
+            DATABASE_OWNER,
+            f"compare the backup retention with the inventory: {error.message}",
+            kinds=(_RETENTION,),
+            resource=recorded["id"],
+        )
         return [_LostSetting(Loss.RETENTION, (), task)]
     by_database: dict[str, list[Change]] = {}
     for change in all_changes:
@@ -460,8 +483,16 @@ async def _find_shortened_retention(
         _LostSetting(
             Loss.RETENTION,
             [f"{short_name(recorded['id'])}/{name}"],
-            f"database owner: restore {' and '.join(change.title for change in changes)}, with the"
-            f" runbook mhsm-protect-again or: {join_commands(changes)}",
+            ManualTask(
+                task_id("restore-retention", *(change.id for change in changes)),
+                DATABASE_OWNER,
+                f"restore {' and '.join(change.title for change in changes)}, with the runbook"
+                " mhsm-protect-again",
+                join_commands(changes),
+                lead_in=" or",
+                kinds=(_RETENTION,),
+                resource=f"{recorded['id']}/databases/{name}",
+            ),
         )
         for name, changes in by_database.items()
     ]
@@ -472,15 +503,17 @@ def _describe_lost_retention(
 ) -> Iterator[_LostSetting]:
     """Yield the loss of some databases' long-term retention policy, if there are any."""
     if databases:
-        task = (
-            f"database owner: set the long-term retention of {format_names(databases)} again, which"
-            " have"
-            " such backups and no policy left:"
-            + command(
-                " az sql midb ltr-policy set -g {} --mi {} -n {}",
+        task = ManualTask(
+            task_id("set-retention", member["id"], *sorted(databases)),
+            DATABASE_OWNER,
+            f"set the long-term retention of {format_names(databases)} again, which have such"
+            " backups and no policy left",
+            command(
+                "az sql midb ltr-policy set -g {} --mi {} -n {} --weekly-retention SPAN",
                 *(member["resource_group"], member["name"], databases[0]),
-            )
-            + " --weekly-retention SPAN"
+            ),
+            kinds=(_RETENTION,),
+            resource=member["id"],
         )
         yield _LostSetting(Loss.RETENTION, [f"{member['name']}/{name}" for name in databases], task)
 
@@ -489,7 +522,9 @@ def _describe_lost_tags(
     member: Mapping[str, Any], path: str, missing: Mapping[str, str]
 ) -> _LostSetting:
     """Return the loss of the `missing` tags of an instance or database, whose id is `path`."""
-    task = f"database owner: tag {path} again: {tag_command(path, missing)}"
+    identity = task_id("tag", path, *sorted(missing))
+    tag = tag_command(path, missing)
+    task = ManualTask(identity, DATABASE_OWNER, f"tag {path} again", tag, resource=path)
     database_suffix = path[len(str(member["id"])) :].removeprefix("/databases")
     return _LostSetting(Loss.TAGS, [f"{member['name']}{database_suffix}"], task)
 

@@ -25,11 +25,12 @@ from drengine.actions.lookup.target import is_elsewhere, is_on_lost_hsm, kid_on
 from drengine.actions.sql.databases import (
     find_secondaries,
     inaccessible_before_incident,
-    warn_of_earlier_loss,
-    warn_of_reseeding,
+    report_earlier_loss,
+    report_reseeding,
 )
 from drengine.actions.sql.out_of_service import why_out_of_service
 from drengine.actions.sql.validate_keys import group_untested, validate_protectors
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
@@ -52,7 +53,6 @@ from drengine.model.findings import (
     ok,
     warn,
 )
-from drengine.model.follow_up import FAILOVER_GROUPS, mark_tasks
 from drengine.model.gather import each, gather
 from drengine.model.inventory import DatabaseEntry, InstanceEntry, Inventory
 from drengine.model.key_validation import (
@@ -63,8 +63,9 @@ from drengine.model.key_validation import (
 )
 from drengine.model.known_inputs import as_names
 from drengine.model.outcome import NONE_EXPECTED, NOT_AWAITED, NOT_IN_PLAN, format_reseed_suffix
-from drengine.model.run import LEFT_OUT, WORK_LEFT
+from drengine.model.run import LEFT_OUT
 from drengine.model.runbook import RunClass
+from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.shell import command
 
 _AT_ONCE: Final = 16
@@ -177,7 +178,7 @@ class ProveDatabases(Action):
         outputs: dict[str, Any] = {"since": ctx.now_ms}
         # These tasks are recorded now, because they remain even if the proof never passes.
         if tasks := _tasks_for_left_out(ctx):
-            outputs[WORK_LEFT] = tasks
+            outputs |= task_outputs(ctx, tasks)
         return outputs
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -206,10 +207,9 @@ class ProveDatabases(Action):
         all_rows = [row for of_member in rows_by_member for row in of_member]
         not_awaited = [row for row in all_rows if _is_not_awaited(row)]
         awaited = [row for row in all_rows if not _is_not_awaited(row)]
-        rows, lost_copies, notes = await _set_aside_lost_copies(ctx, running, awaited)
-        seeding_tasks = [note.message for note in notes]
-        closable = mark_tasks(FAILOVER_GROUPS, seeding_tasks) if seeding_tasks else {}
-        tasks = seeding_tasks + _tasks_for_stopped(ctx, stopped)
+        rows, lost_copies, reports = await _set_aside_lost_copies(ctx, running, awaited)
+        notes = tuple(warning for warning, _ in reports)
+        tasks = [task for _, task in reports] + _tasks_for_stopped(ctx, stopped)
         dropped_names = dropped_databases(_all_groups(ctx), inventory)
         dropped = [row for row in rows if _is_dropped(row, dropped_names)]
         if dropped and ctx.run != ctx.root and "groups" not in ctx.plan:
@@ -273,7 +273,7 @@ class ProveDatabases(Action):
             evidence["dropped"] = [{"name": _full_name(row)} for row in dropped]
             findings = (_report_not_recovered(ctx, dropped, total, len(lost_copies)), *notes)
             return Verified(findings, evidence=evidence, settle_ms=0)
-        outputs = {WORK_LEFT: tasks, **closable} if tasks else {}
+        outputs = task_outputs(ctx, tasks) if tasks else {}
         if not rows:
             is_expected = not (lost_copies or left_out or unaccounted)
             if is_expected:
@@ -485,27 +485,27 @@ async def _has_same_key_material(
 
 async def _set_aside_lost_copies(
     ctx: StepContext, members: Sequence[_Member], rows: list[dict[str, Any]]
-) -> tuple[list[dict[str, Any]], list[dict[str, Any]], Findings]:
+) -> tuple[list[dict[str, Any]], list[dict[str, Any]], list[tuple[Finding, ManualTask]]]:
     """Separate the databases that must pass from those that the step doesn't wait for.
 
     The latter, "lost copies", are a secondary's databases that aren't online, and databases that
     were inaccessible before this incident and still are.
 
     Returns:
-        The rows that must pass, `instance` and `name` of each lost copy, and the warnings whose
-        messages are the manual tasks for those copies.
+        The rows that must pass, `instance` and `name` of each lost copy, and the warnings about
+        those copies, each with its manual task.
     """
     if all(is_online(row["status"]) for row in rows):
-        return rows, [], ()
+        return rows, [], []
     groups = _all_groups(ctx)
     secondary_ids = await find_secondaries(ctx, groups)
     secondaries = {member.name for member in members if member.id.lower() in secondary_ids}
     lost = [row for row in rows if row["instance"] in secondaries and not is_online(row["status"])]
-    notes = []
+    reports = []
     for group in groups:
         in_group = {str(member["id"]).rsplit("/", 1)[-1] for member in group["members"]}
         if copies := [_full_name(row) for row in lost if row["instance"] in in_group]:
-            notes.append(warn_of_reseeding(ctx, group, copies))
+            reports.append(report_reseeding(ctx, group, copies))
         elif inaccessible_before := inaccessible_before_incident(ctx, group):
             lost_earlier = [
                 row
@@ -514,9 +514,9 @@ async def _set_aside_lost_copies(
             ]
             lost += lost_earlier
             if lost_earlier:
-                notes.append(warn_of_earlier_loss(ctx, [_full_name(row) for row in lost_earlier]))
+                reports.append(report_earlier_loss(ctx, [_full_name(row) for row in lost_earlier]))
     lost_copies = [{"instance": row["instance"], "name": row["name"]} for row in lost]
-    return [row for row in rows if row not in lost], lost_copies, tuple(notes)
+    return [row for row in rows if row not in lost], lost_copies, reports
 
 
 def _full_name(row: Mapping[str, Any]) -> str:
@@ -528,7 +528,7 @@ def _stays_lost(row: Mapping[str, Any], earlier: frozenset[str]) -> bool:
     return is_inaccessible(row["status"]) and row["name"].lower() in earlier
 
 
-def _tasks_for_left_out(ctx: StepContext) -> list[str]:
+def _tasks_for_left_out(ctx: StepContext) -> list[ManualTask]:
     """Return the task to recover the groups that people left out of the run, if there are any."""
     left_out = _left_out_instances(ctx)
     if not left_out:
@@ -544,12 +544,11 @@ def _tasks_for_left_out(ctx: StepContext) -> list[str]:
         "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, options
     )
     text = (
-        f"database owner: recover the databases of {_format_names(sorted(left_out))}, which people"
+        f"recover the databases of {_format_names(sorted(left_out))}, which people"
         " left out of this run. A new plan skips what is already done; with written_off_instances"
-        " and write_off_reason it switches a healthy instance without its unhealthy partner:"
-        f" {plan_command}"
+        " and write_off_reason it switches a healthy instance without its unhealthy partner"
     )
-    return [text]
+    return [ManualTask(task_id("left-out", *sorted(left_out)), DATABASE_OWNER, text, plan_command)]
 
 
 def _new_row(
@@ -709,7 +708,7 @@ async def _warn_of_stopped(ctx: StepContext, stopped_since: Sequence[_Member]) -
     return tuple(findings)
 
 
-def _tasks_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[str]:
+def _tasks_for_stopped(ctx: StepContext, stopped: Sequence[_Member]) -> list[ManualTask]:
     """Return a manual task for each stopped instance on the lost or the target HSM.
 
     The result is empty in a child run. It is also empty if the step `proof.users` will list these

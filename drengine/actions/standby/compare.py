@@ -16,6 +16,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.standby.attach import is_attached, observe_old_standby
 from drengine.actions.standby.mark import tag_command
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.model.cloud import HsmResource, find_named
@@ -27,7 +28,6 @@ from drengine.model.inventory import HsmEntry, StandbyEntry
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import lineage_of
 from drengine.model.resources import Change, Next
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.standby import OldStandby
 from drengine.model.standby import (
     MONTHLY_COST,
@@ -38,6 +38,7 @@ from drengine.model.standby import (
     recorded_standbys,
     standby_of,
 )
+from drengine.model.tasks import ManualTask, task_id
 from drengine.model.times import instant_ms
 from drengine.rules.standby import why_not_attachable
 from drengine.shell import command
@@ -412,7 +413,7 @@ async def discover_old_standby(ctx: StepContext) -> OldStandby:
     return {"name": "", "resource_group": "", "of": "", "state": "", "gaps": []}
 
 
-async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
+async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> ManualTask:
     """Return the manual task for an HSM that is no longer needed as production HSM or standby.
 
     The task forbids deleting it if it has a consumer, has a key version that the production HSM
@@ -426,12 +427,14 @@ async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> str:
         conditions.append("you have checked its keys and consumers, which can't be read now")
     else:
         if why := why_not_attachable(comparison):
-            return f"do not delete {hsm.name}: {why}. {cost}"
+            text = f"do not delete {hsm.name}: {why}. {cost}"
+            return ManualTask(task_id("keep-left-over", hsm.name), _TEAM, text, resource=hsm.id)
         if comparison["gaps"]:
             conditions.append(f"its audit log shows no use ({format_names(comparison['gaps'])})")
     until = " and ".join(conditions)
     delete = command("az keyvault delete --hsm-name {} -g {}", hsm.name, hsm.resource_group)
-    return f"{hsm.name} is left over. {cost}. Keep it until {until}; then delete it: {delete}"
+    text = f"{hsm.name} is left over. {cost}. Keep it until {until}; then delete it"
+    return ManualTask(task_id("delete-left-over", hsm.name), _TEAM, text, delete, resource=hsm.id)
 
 
 class NameLeftOver(ReadAction):
@@ -448,11 +451,11 @@ class NameLeftOver(ReadAction):
         ]
         lost_names = {lost.name.lower() for lost in lost_hsms(ctx)} - {ctx.target.name.lower()}
         left_over += [hsm for hsm in hsms if hsm.name.lower() in lost_names and not standby_of(hsm)]
-        tasks = [f"{_TEAM}: {await _left_over_task(ctx, hsm)}" for hsm in left_over]
+        tasks = [await _left_over_task(ctx, hsm) for hsm in left_over]
         text = "no HSM that you can read is left over"
         if left_over:
             text = f"left over: {format_names([hsm.name for hsm in left_over])}"
-        return Verified((ok("left-over", text),), {WORK_LEFT: tasks})
+        return Verified((ok("left-over", text),), task_outputs(ctx, tasks))
 
     def manual(self, ctx: StepContext) -> str:
         del ctx

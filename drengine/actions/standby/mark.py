@@ -29,6 +29,7 @@ from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.regions.region_lost import check_hsm_responds
+from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.canonical import JsonObject
@@ -38,9 +39,9 @@ from drengine.model.consumers import kind_of, lacks_hsm_in_region
 from drengine.model.findings import block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
-from drengine.model.run import WORK_LEFT
 from drengine.model.shapes.standby import PlannedStandby
 from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
+from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.shell import command, subscription_option
 
@@ -367,8 +368,14 @@ class MarkStandby(UpdateTarget):
         """Warn that the tags are not set. Add a manual task, unless a later step tries again."""
         if ctx.values.get("attempt") == _FIRST:
             return Verified((warn(_RULE, text, "A later step tries again."),))
-        task = f"HSM administrator: set the tags of the standby: {self.manual(ctx)}"
-        return Verified((warn(_RULE, text, "Set its tags manually."),), {WORK_LEFT: [task]})
+        task = ManualTask(
+            task_id("tag-standby", ctx.root, ctx.target.name),
+            HSM_ADMINISTRATOR,
+            "set the tags of the standby",
+            self.manual(ctx),
+            resource=ctx.target.name,
+        )
+        return Verified((warn(_RULE, text, "Set its tags manually."),), task_outputs(ctx, [task]))
 
     async def may_undo(self, ctx: StepContext) -> Kept | None:
         """Keep the tags in a rollback: after a takeover, consumers may use the standby."""

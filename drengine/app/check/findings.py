@@ -38,7 +38,6 @@ from drengine.kit.succession import ProductionHsm
 from drengine.model.addresses import is_loopback
 from drengine.model.catalogue import COMMANDS
 from drengine.model.consumers import POSTGRES_SERVER
-from drengine.model.earlier_releases.tasks import is_about_missing_key
 from drengine.model.findings import Finding, format_count, format_names, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.ids import is_same_id, region_key
@@ -93,7 +92,7 @@ def point_to_tasks(check: ReadinessCheck, tasks: Sequence[Task]) -> ReadinessChe
         # For a finding about a consumer without its key, this is the consumer's kind and name.
         consumer = check.subjects.get(todo.message)
         for task in reversed(tasks):
-            if consumer and not task.is_done and is_about_missing_key(task.text, consumer):
+            if consumer and not task.is_done and task.record.without_key == consumer:
                 show = command("drengine actions show {}", task.id)
                 return replace(todo, advice=f"Its manual task has the next step: {show}")
         return todo

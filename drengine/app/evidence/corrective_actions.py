@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from datetime import date
-from typing import Any, Final
+from typing import Any
 
 from drengine.app.home import Home
 from drengine.app.status.checklist import CLOSED, PREFIX, Task
+from drengine.app.status.command_prefix import add_prefix, task_command
 from drengine.errors import InputError
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.corrective_actions_store import (
@@ -20,14 +21,10 @@ from drengine.evidence.corrective_actions_store import (
     review_run,
 )
 from drengine.evidence.facts.corrective_actions import count_real_deviations
-from drengine.evidence.text import split_task, without_lead_in
 from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.times import utc_text
-from drengine.shell import command
-
-_LONGEST_ROLE: Final = 60
-"""A task begins with who does it and a colon; a longer beginning is a sentence."""
+from drengine.shell import command, split_commands
 
 ChangeTask = Callable[[Task, str, str, str], None]
 """Takes a task, its title, the new status and the note."""
@@ -85,19 +82,19 @@ def get_action(home: Home, tasks: Sequence[Task], name: str) -> dict[str, Any]:
 
 def _task_row(task: Task) -> dict[str, Any]:
     """Return a manual task in the form of a corrective action."""
-    description, task_command = split_task(task.text)
-    # A task begins with who does it and a colon. Without such a prefix, it is the operator's.
-    owner, _, title = description.partition(": ")
-    if not title or len(owner) > _LONGEST_ROLE:
-        owner, title = "operator", description
+    record = task.record
     return {
         "id": task.id,
-        "title": without_lead_in(title),
-        "owner": owner,
+        "title": record.text,
+        "owner": record.owner or "operator",
         "due": "",
         "run": task.runs[-1],
         "lesson": "",
-        "command": task_command,
+        "command": task_command(record),
+        "commands": split_commands(add_prefix(task_command(record))),
+        "kinds": list(record.kinds),
+        "resource": record.resource,
+        "hsm": record.hsm,
         "status": task.status,
         "closed_as": task.closed_as if task.is_done else None,
         "note": task.note,

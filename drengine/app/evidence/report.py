@@ -64,7 +64,9 @@ def _protection_since_end(store: JournalStore, run: RunId) -> dict[str, Any]:
     run_result = verdict_of(store, view)
     if run_result is None:
         return {}
-    closed = [{"task": task, "why": why} for task, why in closed_tasks(view).items()]
+    reasons = closed_tasks(view)
+    closed_records = [task for task in view.manual_tasks if task.id in reasons]
+    closed = [{"task": task.sentence, "why": reasons[task.id]} for task in closed_records]
     # The first lines are the key count and the listeners, which get members of their own below.
     lines = [line for line in run_result.results if line not in run_result.first_lines]
     protection = {"state": run_result.protection, "lines": lines, "closed": closed}

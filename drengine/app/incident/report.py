@@ -45,7 +45,6 @@ from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, Folde
 from drengine.evidence.report.charts import incident_chart
 from drengine.evidence.report.outcome import incident_losses, recovered_sentence
 from drengine.evidence.report.render import render_executive
-from drengine.evidence.text import STORED_INSTRUCTIONS, instructions_file
 from drengine.files import UNFINISHED, read_bounded, replace_file
 from drengine.journal.locks import waiting_lock
 from drengine.journal.store import JournalStore
@@ -158,12 +157,12 @@ def write_incident_report(
 def _instruction_files(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:
     """Yield the name and content of each file of instructions that a task refers to.
 
-    The path in a task's text exists only on the machine that drove its run.
+    The path in a task's command exists only on the machine that drove its run.
     """
     for task in tasks:
-        stored = STORED_INSTRUCTIONS.search(task.text)
-        if stored and index.store.has_object(stored["sha256"]):
-            yield instructions_file(task.text), index.store.get_object(stored["sha256"])
+        sha256 = task.record.instructions
+        if sha256 and index.store.has_object(sha256):
+            yield task.record.instructions_file, index.store.get_object(sha256)
 
 
 def _earlier_open_tasks(index: Index, incident: Incident) -> list[Task]:

@@ -59,7 +59,6 @@ from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json
 from drengine.model.cloud import Consumer, HsmResource
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
-from drengine.model.earlier_releases.tasks import late_inputs
 from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import (
     ACCEPT_MISSING,
@@ -776,6 +775,7 @@ def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
     if known.is_here and index.is_elsewhere(known.run):  # `known` was read from the kit's copy
         return replace(known, is_over=False, is_abandoned=False, has_moved=known.is_over)
     protection = view.protection
+    late_switches = [dict(task.switch_inputs) for task in view.manual_tasks if task.switch_inputs]
     return replace(
         known,
         accepted=frozenset(accepted_missing_ids(view.root)),
@@ -786,7 +786,7 @@ def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
         unreadable_run=index.newer_unreadable_run(known.run),
         is_unsigned=unsigned_starter(index.store, known.run) is not None
         or is_not_followed(index.store, known.run),
-        late={inputs["source_hsm"].lower(): inputs for inputs in late_inputs(view.work_left)},
+        late={inputs["source_hsm"].lower(): inputs for inputs in late_switches},
     )
 
 

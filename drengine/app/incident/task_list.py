@@ -22,7 +22,6 @@ from drengine.app.status.checklist import CLOSED, CLOSURES, Task
 from drengine.app.status.closures import kit_of_run
 from drengine.errors import DrError
 from drengine.evidence.corrective_actions_store import change_task
-from drengine.evidence.text import STORED_INSTRUCTIONS, instructions_file
 from drengine.kit.records import record_name
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
@@ -63,15 +62,15 @@ class TaskList:
 
         The path is that of the task's file of instructions, and the command writes that file.
         """
-        path_match = STORED_INSTRUCTIONS.search(task.text)
+        record = task.record
+        if not record.instructions:
+            return task
         run = RunId(task.runs[-1])
-        if path_match is None:
+        path = Path(record.commands[0][-1])
+        if not self.index.is_elsewhere(run) and path.exists():
             return task
-        if not self.index.is_elsewhere(run) and Path(path_match[0].strip("'")).exists():
-            return task
-        text_before_path = task.text[: path_match.start()].removesuffix("cat ")
-        report = command("drengine report {}   # writes {}", run, instructions_file(task.text))
-        return replace(task, text=text_before_path + report)
+        report = command("drengine report {}   # writes {}", run, record.instructions_file)
+        return replace(task, record=replace(record, command=report))
 
     def change(self, task: Task, title: str, status: str, note: str) -> None:
         """Set a task's status. With a kit, an operator signs when it is closed or reopened.

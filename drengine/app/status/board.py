@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from drengine.app.status.command_prefix import format_task
 from drengine.app.status.notices import (
     ABANDONED,
     closed_tasks,
@@ -24,6 +25,7 @@ from drengine.app.status.view import RunView, step_name
 from drengine.engine.core.retry import current_outage
 from drengine.model.ids import RunId
 from drengine.model.incident import DAILY_CHECK
+from drengine.model.read_tasks import tasks_of_step
 from drengine.model.run import (
     LEFT_OUT,
     NOT_NEEDED,
@@ -36,6 +38,7 @@ from drengine.model.run import (
 )
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Step, StepKind
+from drengine.model.tasks import ManualTask
 from drengine.runbook.production import question_first
 from drengine.text import spell_ms
 
@@ -361,13 +364,13 @@ def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth
         # A run finishes even if an optional step was refused.
         steps = child.steps.values()
         errors = [step.error for step in steps if step.status is S.SKIPPED and step.error]
-        tasks = [task for step in steps for task in step.outputs.get(WORK_LEFT, ())]
+        tasks = [task for step in steps for task in tasks_of_step(child, step)]
         if errors:
             symbol, word, colour = ("✗", "refused", "red") if tasks else ("⚠", "in part", "yellow")
             note = str(errors[-1].get("message", ""))
-        elif open_tasks := [task for task in tasks if task not in closed_tasks(view)]:
+        elif open_tasks := _without_closed(view, tasks):
             symbol, word, colour = "⚠", "work is left", "yellow"
-            note = str(open_tasks[0])
+            note = format_task(open_tasks[0])
     return BoardRow(
         depth, name, symbol, word, colour, took, note, child.run, "", since_ms, ended_ms
     )
@@ -531,3 +534,13 @@ def _describe_activity(view: RunView, active: Sequence[tuple[RunState, StepState
             ended = sum(child.status.is_over for child in step.children.values())
             return f"{'; '.join(titles)} ({total - ended} of {total} left)".lstrip()
     return "; ".join(titles)
+
+
+def _without_closed(view: RunView, tasks: list[ManualTask]) -> list[ManualTask]:
+    """Return those of a child run's manual tasks that are still open."""
+    reasons = closed_tasks(view) if tasks else {}
+    if not reasons:
+        return tasks
+    # The view has one record for a task that several steps list.
+    closed = {task.sentence for task in view.manual_tasks if task.id in reasons}
+    return [task for task in tasks if task.sentence not in closed]

@@ -9,32 +9,25 @@ comes first, and stays until a follow-up run finds its failover group working.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.purpose import PROVES_PROTECTION, PROVES_SEEDING, steps_that
 from drengine.model.canonical import sha256_hex
-from drengine.model.earlier_releases.tasks import (
-    consumer_of,
-    is_about_missing_key,
-    kinds_by_words,
-    late_inputs,
-    repeats_failed_switch,
-)
+from drengine.model.earlier_releases.tasks import is_converted, is_named_in, lacks_retention
 from drengine.model.findings import format_names
 from drengine.model.follow_up import (
     ALL_KNOWN,
     CONSUMERS,
     EARLIER_RECOVERIES,
-    PROTECTORS,
-    TASK_KINDS,
-    task_key,
+    item_id_of,
 )
 from drengine.model.known_inputs import as_names
 from drengine.model.listeners import WORKING_GROUPS, LostListener
-from drengine.model.recorded_text import is_about_retention
-from drengine.model.run import WORK_LEFT, RunState, RunStatus, StepStatus, manual_tasks
+from drengine.model.read_tasks import tasks_of_step
+from drengine.model.run import RunState, RunStatus, StepStatus
+from drengine.model.tasks import ManualTask
 from drengine.model.times import utc_text
 
 PREFIX: Final = "MT-"
@@ -64,18 +57,16 @@ class RunTasks:
     """The manual tasks that one run and its child runs have left.
 
     Attributes:
-        ticked: task text -> who marked the task as done in the journal.
+        ticked: the id of a record -> who marked the task as done in the journal.
         listeners: the failover group listeners that no longer work, each of which has a task.
         working_groups: the failover groups that the run found working, in lower case.
-        kinds: the merged `TASK_KINDS` outputs of all the run's steps.
     """
 
     root: RunState
-    tasks: Sequence[str]
+    tasks: Sequence[ManualTask]
     ticked: Mapping[str, str]
     listeners: Sequence[LostListener] = ()
     working_groups: Collection[str] = ()
-    kinds: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def is_follow_up(self) -> bool:
@@ -109,7 +100,11 @@ class Task:
     """One item of the checklist.
 
     Attributes:
+        id: the id that people see, and that they sign to close the task.
         runs: the runs that list the task.
+        listings: each of these runs, with the id that the task's record has there.
+        other_ids: further ids under which a change counts. An earlier release derives the id from
+            the task's sentence.
         note: why the task has its status.
         history: the changes that people made with `drengine actions`.
         listener: the lost listener that the task is about; None for all other tasks.
@@ -119,7 +114,7 @@ class Task:
     """
 
     id: str
-    text: str
+    record: ManualTask
     runs: tuple[str, ...]
     status: str = OPEN
     note: str = ""
@@ -127,6 +122,13 @@ class Task:
     listener: LostListener | None = None
     checked_at: str = ""
     closed_as: str = DONE
+    listings: tuple[tuple[str, str], ...] = ()
+    other_ids: tuple[str, ...] = ()
+
+    @property
+    def text(self) -> str:
+        """The task as one sentence, with its owner and its command."""
+        return self.record.sentence
 
     @property
     def is_done(self) -> bool:
@@ -152,19 +154,36 @@ def checklist_of(
         later: the tasks of the recovery that has superseded this one.
     """
     tasks_by_id: dict[str, Task] = {}
+    ids_by_other_id: dict[str, str] = {}
     for index, run in enumerate(runs):
         for task in _tasks_of(run, runs[index + 1 :], runs[0].root.run):
-            earlier = tasks_by_id.get(task.id, replace(task, runs=()))
-            with_status = earlier if earlier.is_done else task
-            tasks_by_id[task.id] = replace(with_status, runs=(*earlier.runs, *task.runs))
-    newest_by_text = {task.text: task for task in (*tasks_by_id.values(), *later)}
+            # A task that an earlier release has listed keeps its id when this one lists it again.
+            task_id = ids_by_other_id.setdefault(task.other_ids[0], task.id)
+            earlier = tasks_by_id.get(task_id)
+            tasks_by_id[task_id] = _merge(earlier, task) if earlier else task
+    all_listed = (*tasks_by_id.values(), *later)
+    newest = {name: task for task in all_listed for name in (task.record.id, task.text)}
     for task_id, task in tasks_by_id.items():
         checked = _close_if_group_works(task, runs)
-        tasks_by_id[task_id] = _close_if_listed_again(checked, newest_by_text[task.text])
+        successor = newest[task.record.id]
+        if successor is task:
+            successor = newest[task.text]
+        tasks_by_id[task_id] = _close_if_listed_again(checked, successor)
     tasks_by_id |= {task.id: task for task in _carry_over(inherited, runs)}
     return sorted(
         (_apply_changes(task, changes) for task in tasks_by_id.values()),
-        key=lambda task: (not is_about_missing_key(task.text), task.listener is None),
+        key=lambda task: (not task.record.without_key, task.listener is None),
+    )
+
+
+def _merge(earlier: Task, task: Task) -> Task:
+    """Return a task that two runs list as one. It has the newer wording unless it is closed."""
+    return replace(
+        earlier if earlier.is_done else task,
+        id=earlier.id,
+        runs=(*earlier.runs, *task.runs),
+        listings=(*earlier.listings, *task.listings),
+        other_ids=(*earlier.other_ids, task.id, *task.other_ids),
     )
 
 
@@ -175,7 +194,8 @@ def _apply_changes(task: Task, changes: Sequence[TaskChange]) -> Task:
     the newest change is a closure with a flaw, an open task is shown as in progress, with that
     flaw.
     """
-    history = [change for change in changes if change.task == task.id and change.run in task.runs]
+    ids = (task.id, *task.other_ids)
+    history = [change for change in changes if change.task in ids and change.run in task.runs]
     valid = [change for change in history if not change.flaw and change.at >= task.checked_at]
     if valid:
         last_valid = valid[-1]
@@ -204,19 +224,6 @@ def working_groups(states: Iterable[RunState]) -> set[str]:
     return {name.lower() for name in groups}
 
 
-def task_kinds(states: Iterable[RunState]) -> dict[str, str]:
-    """Return the kinds of resources that each task is about, as the steps recorded them.
-
-    The keys are from `task_key`, and each value has the kinds separated by spaces.
-    """
-    kinds: dict[str, str] = {}
-    for state in states:
-        for step in state.steps.values():
-            recorded = mapping(step.outputs.get(TASK_KINDS))
-            kinds |= {key: text(kind) for key, kind in recorded.items()}
-    return kinds
-
-
 def _carry_over(inherited: Sequence[Task], runs: Sequence[RunTasks]) -> Iterator[Task]:
     """Yield the listener tasks of earlier recoveries, closed if a run found the group working.
 
@@ -240,7 +247,7 @@ def _close_as_working(task: Task, group: str, run: RunTasks) -> Task:
 def _close_if_listed_again(task: Task, newest: Task) -> Task:
     """Return an open task as closed and replaced, if `newest` has another id.
 
-    `newest` is the newest task with the same text. In all other cases the task is unchanged.
+    `newest` is the newest listing of the same task. In all other cases the task is unchanged.
     """
     if task.is_done or task.id == newest.id:
         return task
@@ -278,16 +285,26 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
     root = run.root
     follow_ups = [later for later in later_runs if later.is_follow_up]
     proof_steps = steps_that(root.first_record, PROVES_PROTECTION)
-    comparison_tasks = manual_tasks(root.steps[step] for step in proof_steps)
+    found_missing = {
+        record.sentence for step in proof_steps for record in tasks_of_step(root, root.steps[step])
+    }
     listeners = {listener.task: listener for listener in run.listeners}
-    missing = _still_missing(root) if proof_steps else {}
-    for task_text in run.tasks:
-        kinds = {missing[task_text]} if task_text in missing else _kinds_of(run, task_text)
+    still_missing = {later.root.run: _still_missing(later) for later in follow_ups}
+    for record in run.tasks:
+        kinds = set(record.kinds)
         # An item that a follow-up finds missing is open again, even if it was ticked off before.
-        is_found_missing = task_text in comparison_tasks or bool(proof_steps and CONSUMERS in kinds)
+        is_found_missing = record.sentence in found_missing or bool(
+            proof_steps and CONSUMERS in kinds
+        )
         id_run = root.run if is_found_missing else first_run
-        listener = listeners.get(task_text)
-        task = Task(_task_id(id_run, task_text), task_text, (root.run,), listener=listener)
+        task = Task(
+            _task_id(id_run, record.id),
+            record,
+            (root.run,),
+            listener=listeners.get(record.sentence),
+            listings=((root.run, record.id),),
+            other_ids=(_task_id(id_run, record.sentence),),
+        )
         if is_found_missing:
             checked_by = [later for later in follow_ups if _repeats_comparison(later.root, root)]
         elif proof_steps:
@@ -295,23 +312,22 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
         else:
             checked_by = [later for later in follow_ups if _has_compared(later.root, kinds)]
 
-        if task_text in run.ticked:
-            yield replace(task, status=CLOSED, note=f"{run.ticked[task_text]} says that it is done")
+        if record.id in run.ticked:
+            yield replace(task, status=CLOSED, note=f"{run.ticked[record.id]} says that it is done")
             continue
-        switching_runs = [
-            later.root for later in later_runs if _has_switched(later.root, task_text)
-        ]
+        switching_runs = [later.root for later in later_runs if _has_switched(later.root, record)]
         if switching_runs:
             note = f"run {switching_runs[-1].run} has switched them"
             checked_at = utc_text(switching_runs[-1].created_ms)
             yield replace(task, status=CLOSED, note=note, checked_at=checked_at)
             continue
         if checked_by:
-            yield _close_as_checked(task, kinds, checked_by[-1])
+            follow_up = checked_by[-1]
+            yield _close_as_checked(task, follow_up, still_missing[follow_up.root.run])
             continue
-        text_with_cause = _task_with_cause(run, task_text)
-        if text_with_cause != task_text:
-            replacement = _task_id(id_run, text_with_cause)
+        with_cause = _task_with_cause(run, record)
+        if with_cause != record:
+            replacement = _task_id(id_run, with_cause.id)
             note = f"{replacement} is the same task, with the cause and the next step"
             yield replace(task, status=CLOSED, note=note, closed_as=REPLACED)
         elif ALL_KNOWN in kinds and follow_ups and _comparison_outputs(follow_ups[-1].root):
@@ -322,35 +338,38 @@ def _tasks_of(run: RunTasks, later_runs: Sequence[RunTasks], first_run: str) -> 
             yield task
 
 
-def _task_id(scope: str, task_text: str) -> str:
-    """Return a task's id, derived from its text and from the run id in `scope`."""
-    return PREFIX + sha256_hex(f"{scope}\n{task_text}".encode())[:6]
+def _task_id(scope: str, record_id: str) -> str:
+    """Return the id that people see, derived from a record's id and from the run id in `scope`."""
+    return PREFIX + sha256_hex(f"{scope}\n{record_id}".encode())[:6]
 
 
-def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
+def _close_as_checked(task: Task, follow_up: RunTasks, still_missing: Sequence[ManualTask]) -> Task:
     """Return a task as closed, because a follow-up run has compared its kinds of resources.
 
     It is closed as `REPLACED` if that run lists related items as still missing, otherwise as
     `ACCEPTED` if related items were accepted as missing, and otherwise as `DONE`.
     """
     run = follow_up.root.run
-    consumer = consumer_of(task.text) if CONSUMERS in kinds else ""
-    related_kinds = {*kinds, _UNLISTED}
-    if ALL_KNOWN in kinds:
+    record = task.record
+    is_about_one_consumer = CONSUMERS in record.kinds and bool(record.resource)
+    related_kinds = {*record.kinds, _UNLISTED}
+    if ALL_KNOWN in record.kinds:
         related_kinds.update(_DATABASE_SETTINGS)
     successors = []
-    for task_text, kind in _still_missing(follow_up.root).items():
-        if kinds and kind not in related_kinds:
+    for missing in still_missing:
+        if related_kinds.isdisjoint(missing.kinds):
             continue
-        if consumer and consumer_of(task_text) not in ("", consumer):
+        if is_about_one_consumer and missing.resource and not _is_same_resource(record, missing):
             continue
-        successors.append(_task_id(run, _task_with_cause(follow_up, task_text)))
+        successors.append(_task_id(run, _task_with_cause(follow_up, missing).id))
     comparison = _comparison_outputs(follow_up.root) or {}
-    accepted = [
-        text(missing.get("what"))
-        for missing in objects(comparison.get("accepted"))
-        if missing.get("kind") in related_kinds and consumer in text(missing.get("what"))
-    ]
+    accepted = []
+    for waiver in objects(comparison.get("accepted")):
+        if waiver.get("kind") not in related_kinds:
+            continue
+        if is_about_one_consumer and not _accepts_consumer(waiver, record):
+            continue
+        accepted.append(text(waiver.get("what")))
     if successors:
         closed_as = REPLACED
         note = f"run {run} lists what is still missing as {format_names(successors)}"
@@ -364,30 +383,42 @@ def _close_as_checked(task: Task, kinds: set[str], follow_up: RunTasks) -> Task:
     return replace(task, status=CLOSED, note=note, checked_at=checked_at, closed_as=closed_as)
 
 
-def _still_missing(follow_up: RunState) -> dict[str, str]:
-    """Return the tasks that a follow-up's comparison left, each with its kind of resource.
+def _is_same_resource(task: ManualTask, other: ManualTask) -> bool:
+    """Whether two tasks are about the same resource. Earlier releases recorded only its name."""
+    resource, other_resource = task.resource.lower(), other.resource.lower()
+    if is_converted(task) or is_converted(other):
+        return resource.rpartition("/")[2] == other_resource.rpartition("/")[2]
+    return resource == other_resource
 
-    The result is empty unless the comparison has succeeded.
+
+def _accepts_consumer(waiver: Mapping[str, Any], task: ManualTask) -> bool:
+    """Whether an item that was accepted as missing is the key of a task's consumer."""
+    if is_converted(task):
+        return is_named_in(task, text(waiver.get("what")))
+    return waiver.get("id") == item_id_of(CONSUMERS, task.resource)
+
+
+def _still_missing(follow_up: RunTasks) -> list[ManualTask]:
+    """Return the tasks that a follow-up's comparison left."""
+    root = follow_up.root
+    comparison = root.steps[steps_that(root.first_record, PROVES_PROTECTION)[-1]]
+    listed = {task.sentence: task for task in follow_up.tasks}  # their ids are unique
+    return [listed.get(task.sentence, task) for task in tasks_of_step(root, comparison)]
+
+
+def _task_with_cause(run: RunTasks, task: ManualTask) -> ManualTask:
+    """Return the task that says why a consumer's switch failed, if `task` refers to it.
+
+    That is the run's first task about the same consumer. Otherwise return `task` itself.
     """
-    comparison = _comparison_outputs(follow_up) or {}
-    tasks = texts(comparison.get(WORK_LEFT))
-    # The missing items come first, in their order. The other tasks are about stopped consumers.
-    fallback_kinds = {task: CONSUMERS if consumer_of(task) else PROTECTORS for task in tasks}
-    kinds = (text(missing.get("kind")) for missing in objects(comparison.get("missing")))
-    return fallback_kinds | dict(zip(tasks, kinds, strict=False))
-
-
-def _task_with_cause(run: RunTasks, task_text: str) -> str:
-    """Return the task that says why a consumer's switch failed, if `task_text` refers to it.
-
-    That is the run's first task about the same consumer. Otherwise return `task_text` unchanged.
-    """
+    if not task.repeats_switch:
+        return task
     switch_tasks = (
         other
         for other in run.tasks
-        if CONSUMERS in _kinds_of(run, other) and consumer_of(other) == consumer_of(task_text)
+        if CONSUMERS in other.kinds and not other.repeats_switch and _is_same_resource(other, task)
     )
-    return next(switch_tasks, task_text) if repeats_failed_switch(task_text) else task_text
+    return next(switch_tasks, task)
 
 
 def _comparison_outputs(follow_up: RunState) -> Mapping[str, Any] | None:
@@ -410,27 +441,20 @@ def _repeats_comparison(later: RunState, earlier: RunState) -> bool:
     return bool(later_inputs.get("inventory") == earlier_inputs.get("inventory"))
 
 
-def _kinds_of(run: RunTasks, task: str) -> set[str]:
-    """Return the kinds of resources that a task is about; none if no comparison can close it."""
-    return set(run.kinds.get(task_key(task), "").split()) or kinds_by_words(task)
-
-
-def _has_switched(run: RunState, task: str) -> bool:
+def _has_switched(run: RunState, task: ManualTask) -> bool:
     """Whether a finished run has switched all the SQL instances that a task asks to switch.
 
     Such a task names instances that were found too late for the recovery. The result is False for
     any other task.
     """
-    inputs = run.first_record["inputs"]
-    switched = {instance.lower() for instance in as_names(inputs.get("only_instances"))}
-    if run.status is not RunStatus.FINISHED:
+    late = task.switch_inputs
+    if not late or run.status is not RunStatus.FINISHED:
         return False
-    for late in late_inputs([task]):
-        if late["source_hsm"].lower() != str(inputs.get("source_hsm")).lower():
-            continue
-        if switched.issuperset(as_names(late["only_instances"].lower())):
-            return True
-    return False
+    inputs = run.first_record["inputs"]
+    if late["source_hsm"].lower() != str(inputs.get("source_hsm")).lower():
+        return False
+    switched = {instance.lower() for instance in as_names(inputs.get("only_instances"))}
+    return switched.issuperset(as_names(late["only_instances"].lower()))
 
 
 def _has_compared(follow_up: RunState, kinds: set[str]) -> bool:
@@ -439,8 +463,7 @@ def _has_compared(follow_up: RunState, kinds: set[str]) -> bool:
     `ALL_KNOWN` counts as compared unless the run lists retention settings as not checked.
     """
     comparison = _comparison_outputs(follow_up) or {}
-    lacks_retention = any(map(is_about_retention, texts(comparison.get("not_checked"))))
     compared = set(texts(comparison.get("compared")))
-    if not lacks_retention:
+    if not lacks_retention(comparison):
         compared.add(ALL_KNOWN)
     return bool(kinds) and kinds <= compared

@@ -4,6 +4,9 @@ Commands get the `drengine lab exec` prefix when the user works through it: the 
 outside the lab, so a pasted command would use another state directory, or reach Azure. A printed
 `plan` command gets `--kit` where it wouldn't find this command's kit. Commands in journals, reports
 and files get neither, because they are read elsewhere.
+
+A manual task's record says what its commands are. In other text, such as hints and findings, the
+commands of `az` and `drengine` are found by a pattern.
 """
 
 from __future__ import annotations
@@ -14,10 +17,12 @@ import shlex
 import shutil
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.shell import NextCommand, command
+from drengine.model.tasks import ManualTask
+from drengine.shell import NextCommand, command, prefix_commands
 
 VARIABLE: Final = "DRENGINE_PREFIX"
 """`lab exec` sets this environment variable to the words that were typed before the command."""
@@ -30,14 +35,20 @@ STATEFUL_COMMANDS: Final = (
 )
 """Commands that use a state directory or a cloud. Others work in any shell, or name their lab."""
 
-_AZURE_GROUPS: Final = (
-    "account|ad|aks|backup|cognitiveservices|cosmosdb|datafactory|disk-encryption-set|eventhubs|graph"
-    "|group|identity|keyvault|lock|monitor|mysql|network|policy|postgres|provider|resource|rest|role"
-    "|servicebus|sql|storage|tag"
+_STAYS_OUTSIDE: Final = "cloud|extension|login|logout"
+"""The commands of az that change only az itself."""
+
+_ENGLISH: Final = (
+    "and|as|can|command|commands|could|did|does|doesn|for|has|in|is|may|must|on|options|or|that|to"
+    "|uses|was|will|with|would"
 )
+"""Words that follow "az" in a sentence. Any other word counts as a command, which is safer."""
+
 _PRINTED_COMMAND: Final = re.compile(
-    r"(?<![\w./-])(?<!-- )(?<!-m )"
-    rf"(?:(?P<ours>drengine)(?= (?:{STATEFUL_COMMANDS})(?![\w-]))|az(?= (?:{_AZURE_GROUPS}) ))"
+    r"""(?P<in_shell>-- (?:sh -c|powershell -Command) (?:'[^']*'|"'")+)"""
+    r"|(?<![\w./-])(?<!-- )(?<!-m )"
+    rf"(?:(?P<ours>drengine)(?= (?:{STATEFUL_COMMANDS})(?![\w-]))"
+    rf"|az(?= [a-z])(?! (?:{_STAYS_OUTSIDE}|{_ENGLISH})(?![\w-])))"
 )
 _PERSON: Final = re.compile(r" --person \S+")
 _OWNER_COMMAND: Final = re.compile(r"drengine (?:people|init)")
@@ -90,6 +101,22 @@ def as_typed(advised: NextCommand) -> str:
     return for_someone_else(advised.text) if advised.typed_by else add_prefix(advised.text)
 
 
+def task_command(task: ManualTask) -> str:
+    """Return a manual task's commands; under `drengine lab exec`, with it before every program.
+
+    `drengine` itself is left to `add_prefix`, which knows its path and who must run it.
+    """
+    prefix = os.environ.get(VARIABLE)
+    if not prefix:
+        return task.command
+    return prefix_commands(task.command, prefix, except_for=["drengine"])
+
+
+def format_task(task: ManualTask) -> str:
+    """Return a manual task as a sentence to print, with the commands of `task_command`."""
+    return replace(task, command=task_command(task)).sentence
+
+
 def _with_prefix(text: str, prefix: str) -> str:
     """Put `prefix` before each `az` command, and each stateful `drengine` command, in `text`.
 
@@ -101,6 +128,8 @@ def _with_prefix(text: str, prefix: str) -> str:
     own_program = shlex.join(program())
 
     def with_prefix(match: re.Match[str]) -> str:
+        if match["in_shell"]:  # that shell already runs in the lab
+            return match[0]
         own_prefix = prefix
         if _OWNER_COMMAND.match(text, match.start()):  # the lab's owner works without --person
             own_prefix = _PERSON.sub("", prefix)

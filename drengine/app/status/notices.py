@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.app.status.checklist import DONE
+from drengine.app.status.command_prefix import format_task
 from drengine.app.status.view import RunView, step_name
 from drengine.engine.core.retry import current_outage, resume_hint
 from drengine.evidence.facts.purpose import CREATES_HSM
@@ -393,17 +394,17 @@ def work_left_lines(view: RunView) -> list[str]:
     closing_reasons = closed_tasks(view)
     tasks = view.own_tasks
     lines = []
-    for text in view.work_left:
-        task = tasks.get(text)
-        line = f"{task.id} {text}" if task else text
-        if text not in closing_reasons:
+    for record in view.manual_tasks:
+        task = tasks.get(record.id)
+        line = f"{task.id} {format_task(record)}" if task else format_task(record)
+        if record.id not in closing_reasons:
             lines.append(f"○ {line}")
         elif task and task.closed_as != DONE:
-            lines.append(f"→ {line} ({task.closed_as}: {closing_reasons[text]})")
-        elif text in done_notes:
-            lines.append(f"✓ {line} (done, {_note_author(done_notes[text])} says)")
+            lines.append(f"→ {line} ({task.closed_as}: {closing_reasons[record.id]})")
+        elif record.id in done_notes:
+            lines.append(f"✓ {line} (done, {_note_author(done_notes[record.id])} says)")
         else:
-            lines.append(f"✓ {line} (closed: {closing_reasons[text]})")
+            lines.append(f"✓ {line} (closed: {closing_reasons[record.id]})")
     if others := [task.id for task in view.open_tasks if view.root_run not in task.runs]:
         lines.append(f"Open tasks of the incident's other runs: {', '.join(others)}")
     return lines
@@ -412,19 +413,20 @@ def work_left_lines(view: RunView) -> list[str]:
 def open_task_lines(view: RunView) -> list[str]:
     """Return a line for each open manual task of the incident or, without one, of the run."""
     if view.checklist:
-        return [f"○ {task.id} {task.text}" for task in view.open_tasks]
+        return [f"○ {task.id} {format_task(task.record)}" for task in view.open_tasks]
     done = view.done_notes
-    return [f"○ {text}" for text in view.work_left if text not in done]
+    return [f"○ {format_task(task)}" for task in view.manual_tasks if task.id not in done]
 
 
 def closed_tasks(view: RunView) -> dict[str, str]:
-    """Return the text of each of the run's closed manual tasks, with why it was closed.
+    """Return the record id of each of the run's closed manual tasks, with why it was closed.
 
     The reason is empty for a run that isn't part of an incident.
     """
     if not view.checklist:  # the run is no part of an incident
         return dict.fromkeys(view.done_notes, "")
-    return {text: shorten(task.note, 200) for text, task in view.own_tasks.items() if task.is_done}
+    tasks = view.own_tasks.items()
+    return {record_id: shorten(task.note, 200) for record_id, task in tasks if task.is_done}
 
 
 @dataclass(frozen=True, slots=True)
@@ -489,7 +491,7 @@ def notices_json(view: RunView) -> dict[str, Any]:
         "undone": undone_rows,
         "stays": kept_rows,
         "left_out": left_out_rows,
-        "work_left": view.work_left,
+        "work_left": [format_task(task) for task in view.manual_tasks],
         "in_flight": _reasons_json(in_flight_requests(view)),
         "uncounted": _reasons_json(rejected_signals(view)),
         "handed_in": [signal_json(signal) for signal in view.inbox],

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from drengine.app.status.checklist import Task
+from drengine.app.status.command_prefix import format_task
 from drengine.app.status.notices import lost_listener_lines
 from drengine.app.status.protection import Protection, ProtectionStage
 from drengine.app.status.view import RunView
@@ -276,8 +277,9 @@ def _with_protection(
         own_lines = map(one_line, lines_at_end(without_losses))
         ended = ended._replace(outcome=(*own_first_lines, *own_lines))
 
-    open_tasks = tuple(task.text for task in view.open_tasks)
-    incident_facts = replace(facts, work_left=open_tasks, notes=())
+    open_tasks = tuple(task.record for task in view.open_tasks)
+    sentences = tuple(task.sentence for task in open_tasks)
+    incident_facts = replace(facts, work_left=sentences, tasks=open_tasks, notes=())
     is_protected = protection.first is not None and comparison is not None
     present_reservation = reservation(incident_facts, is_protected=is_protected)
     outcome = tuple(as_confirmation(line, facts, results) for line in ended.outcome)
@@ -355,7 +357,7 @@ def protection_json(view: RunView, ended: RunResult | None) -> dict[str, Any]:
 def _task_json(task: Task) -> dict[str, Any]:
     return {
         "id": task.id,
-        "task": task.text,
+        "task": format_task(task.record),
         "status": task.status,
         "closed_as": task.closed_as if task.is_done else None,
         "note": task.note,

@@ -15,7 +15,6 @@ from drengine.app.status.checklist import (
     Task,
     TaskChange,
     checklist_of,
-    task_kinds,
     working_groups,
 )
 from drengine.app.status.planned import UNREADABLE, runbook_in
@@ -42,15 +41,16 @@ from drengine.model.known_inputs import as_names
 from drengine.model.listeners import (
     DELETED_LISTENERS,
     LostListener,
-    listeners_first,
     reported_listeners,
 )
 from drengine.model.plan import Plan
 from drengine.model.plan_summary import PlannedLeg, PlanSummary
+from drengine.model.read_tasks import most_urgent_first, tasks_of_runs
 from drengine.model.records import KIT_VERSION, Record, Signal, is_version_note
 from drengine.model.records import RecordType as R
-from drengine.model.run import WAITS_FOR_COPY, RunState, RunStatus, StepState, manual_tasks
+from drengine.model.run import WAITS_FOR_COPY, RunState, RunStatus, StepState
 from drengine.model.runbook import Runbook, Step
+from drengine.model.tasks import ManualTask
 from drengine.model.times import instant_ms
 from drengine.text import one_line
 from drengine.trust.approvers import Approver, read_approver_unverified
@@ -279,13 +279,15 @@ class RunView:
         return [(state, step) for state in states for step in state.steps.values()]
 
     @property
-    def work_left(self) -> list[str]:
-        """The manual tasks that the run leaves, each once."""
+    def manual_tasks(self) -> list[ManualTask]:
+        """The manual tasks that the run leaves, each once, and the most urgent first."""
         listeners = self.reported_listeners
-        tasks = dict.fromkeys(
-            [*manual_tasks(self.steps), *(listener.task for listener in listeners)]
-        )
-        return listeners_first(tasks, listeners)
+        return most_urgent_first(tasks_of_runs(self.states.values(), listeners), listeners)
+
+    @property
+    def work_left(self) -> list[str]:
+        """The sentences of the run's manual tasks, as JSON output has them."""
+        return [task.sentence for task in self.manual_tasks]
 
     @property
     def reported_listeners(self) -> list[LostListener]:
@@ -316,7 +318,8 @@ class RunView:
             return listeners
         if not self.checklist:  # the run is not part of an incident
             done = self.done_notes
-            listeners = [lost for lost in self.reported_listeners if lost.task not in done]
+            ticked = {task.sentence for task in self.manual_tasks if task.id in done}
+            listeners = [lost for lost in self.reported_listeners if lost.task not in ticked]
         working = working_groups(self.states.values())
         return [listener for listener in listeners if listener.group.lower() not in working]
 
@@ -329,22 +332,27 @@ class RunView:
     def done_notes(self) -> dict[str, Record]:
         """The manual tasks that a note marks as done, each with its last note.
 
-        The keys are the texts of the tasks. A note that lacks a required operator's signature
+        The keys are the ids of the records. A note that lacks a required operator's signature
         doesn't count.
         """
         notes = (note for note in self.notes if note.sha256 not in self.unsigned_ticks)
         by_first_line = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
         done = {}
-        for task in self.work_left:
-            first_line = done_text(task)
+        for task in self.manual_tasks if by_first_line else ():
+            first_line = done_text(task.sentence)
             if first_line in by_first_line:
-                done[task] = by_first_line[first_line]
+                done[task.id] = by_first_line[first_line]
         return done
 
     @property
     def own_tasks(self) -> dict[str, Task]:
-        """The items of the checklist that this run lists, by their text."""
-        return {task.text: task for task in self.checklist if self.root_run in task.runs}
+        """The items of the checklist that this run lists, by the id of its record."""
+        return {
+            record_id: task
+            for task in self.checklist
+            for run, record_id in task.listings
+            if run == self.root_run
+        }
 
     @property
     def is_taken_over(self) -> bool:
@@ -534,8 +542,7 @@ class RunFollower:
             view = other.view
         ticked = {task: note.actor.rpartition(":")[2] for task, note in view.done_notes.items()}
         working = working_groups(view.states.values())
-        kinds = task_kinds(view.states.values())
-        return RunTasks(view.root, view.work_left, ticked, view.reported_listeners, working, kinds)
+        return RunTasks(view.root, view.manual_tasks, ticked, view.reported_listeners, working)
 
     def _read_changes(self) -> list[TaskChange]:
         """Return the status changes that people made to tasks with `drengine actions`."""

@@ -26,6 +26,7 @@ from drengine.app.recover.plan_request import Recovery
 from drengine.app.runs.drive import DriveResult
 from drengine.app.status.auto_heal import deadline_line
 from drengine.app.status.brief import abbreviate_names
+from drengine.app.status.command_prefix import format_task
 from drengine.app.status.protection import Protection
 from drengine.app.status.result import RunResult
 from drengine.cli import output
@@ -249,7 +250,8 @@ def show_end(
         output.say(describe_open_tasks(tasks))
     shown_tasks = tasks if verbose else tasks[:1]  # the first task is the most urgent
     for task in shown_tasks:
-        text = task.text if verbose else shorten(one_line(task.text), _TASK_WIDTH)
+        sentence = format_task(task.record)
+        text = sentence if verbose else shorten(one_line(sentence), _TASK_WIDTH)
         output.say(f"  ○ {task.id} {text}")
     show_bundles(session, offers_sealing=unsigned is None)
     if report:

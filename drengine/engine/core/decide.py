@@ -283,7 +283,7 @@ def _decide_step(run: _RunSnapshot, step: Step) -> _StepDecision:
     step_state = run.state.steps[step.id]
     time_left_ms = run.session.time_left_ms.get(step.id)  # only an optional command has one
     if time_left_ms is not None and run.may_begin:
-        last_record = abandon_record(run.runbook, step, step_state, run.now_ms + time_left_ms)
+        last_record = abandon_record(run.runbook, run.state, step, run.now_ms + time_left_ms)
         if last_record is not None:
             return _StepDecision((last_record,))
     if not run.rolls_back:

@@ -6,15 +6,16 @@ Such a step must not block a recovery. So an unknown outcome needs no decision, 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from drengine.engine.core.commands import Append
 from drengine.engine.core.retry import next_attempt_ms
 from drengine.errors import StepFailed, UnknownOutcome
 from drengine.model.catalogue import COMMANDS, READ_COMMAND
 from drengine.model.records import RecordType
-from drengine.model.run import WORK_LEFT, Effect, StepState, StepStatus
+from drengine.model.run import Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
+from drengine.model.tasks import ManualTask, production_hsm, store_tasks, task_id
 from drengine.text import one_line
 
 _MIN_TIME_AFTER_RESUME_MS: Final = 10_000
@@ -40,7 +41,7 @@ def time_allowed_ms(step: Step, step_state: StepState, timeout_ms: int, now_ms: 
 
 
 def abandon_record(
-    runbook: Runbook, step: Step, step_state: StepState, deadline_ms: int
+    runbook: Runbook, state: RunState, step: Step, deadline_ms: int
 ) -> Append | None:
     """Return the next record that ends an optional command; None while it may still succeed.
 
@@ -48,12 +49,13 @@ def abandon_record(
     due before the deadline. A step in progress first gets a record of a failure or an unknown
     outcome, and is skipped at the next call.
     """
+    step_state = state.steps[step.id]
     if step_state.status.is_stuck:
         if _may_have_run(step_state):
-            return _skip_record(runbook, step, step_state)
+            return _skip_record(runbook, state, step)
         retry_at_ms = next_attempt_ms(step.retry, step_state)
         if retry_at_ms is None or retry_at_ms >= deadline_ms:
-            return _skip_record(runbook, step, step_state)
+            return _skip_record(runbook, state, step)
         return None
     is_next_check_late = step_state.not_before_ms >= deadline_ms
     if step_state.status is StepStatus.IN_DOUBT and (is_next_check_late or step_state.looks):
@@ -79,9 +81,10 @@ def _may_have_run(step_state: StepState) -> bool:
     return step_state.sends > 0 and step_state.reopened
 
 
-def _skip_record(runbook: Runbook, step: Step, step_state: StepState) -> Append:
+def _skip_record(runbook: Runbook, state: RunState, step: Step) -> Append:
     """Return the record that skips a failed optional command, and leaves it as a manual task."""
-    outputs = manual_task_outputs(runbook, step, step_state)
+    step_state = state.steps[step.id]
+    outputs = manual_task_outputs(runbook, state, step)
     reason = f"the run continues without it: {_format_cause(step_state)}"
     return Append(
         step.id, RecordType.STEP_SKIPPED, {"step": step.id, "reason": reason, "outputs": outputs}
@@ -93,10 +96,9 @@ def is_own_action(runbook: Runbook, step: Step) -> bool:
     return step.action in COMMANDS or bool(step.action and step.id in runbook.added)
 
 
-def manual_task_outputs(
-    runbook: Runbook, step: Step, step_state: StepState
-) -> dict[str, list[str]]:
+def manual_task_outputs(runbook: Runbook, state: RunState, step: Step) -> dict[str, Any]:
     """Return the outputs that leave a failed step as a manual task for its owner."""
+    step_state = state.steps[step.id]
     label = f'"{step.title}" (step {step.id})' if step.title else f"step {step.id}"
     may_have_effect = (
         step_state.status is StepStatus.UNKNOWN or step_state.effect is not Effect.NONE
@@ -106,7 +108,10 @@ def manual_task_outputs(
     else:
         task = f"do {label} manually"
     owner = runbook.owner_of(step.id) or "Operator"
-    return {WORK_LEFT: [one_line(f"{owner}: {task}. Cause: {_format_cause(step_state)}")]}
+    text = one_line(f"{task}. Cause: {_format_cause(step_state)}")
+    record = ManualTask(task_id("failed-step", state.run, step.id), one_line(owner), text)
+    actions = (other.action for other in runbook.steps)
+    return store_tasks([record], production_hsm(state.first_record["inputs"], actions))
 
 
 def _format_cause(step_state: StepState) -> str:

@@ -713,7 +713,7 @@ def _judge_skip(incoming: _StepSignal) -> Judgement:
         "by": incoming.signal.actor,
     }
     if runbook and step and step_state.error and is_own_action(runbook, step):
-        body["outputs"] = manual_task_outputs(runbook, step, step_state)
+        body["outputs"] = manual_task_outputs(runbook, incoming.state, step)
     return incoming.accept(RecordType.STEP_SKIPPED, **body)
 
 

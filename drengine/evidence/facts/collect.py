@@ -70,6 +70,7 @@ from drengine.model.incident import NoteFacts
 from drengine.model.listeners import reported_listeners
 from drengine.model.outcome import NOT_AWAITED
 from drengine.model.plan import Plan
+from drengine.model.read_tasks import tasks_of_runs
 from drengine.model.records import Record
 from drengine.model.run import NOT_INDEPENDENT, PROVED_BY_USE, RunStatus, StepState, manual_tasks
 
@@ -204,6 +205,7 @@ class FactCollector:
             incident=incident,
             left_behind=changes_left_behind(traces),
             work_left=tuple(manual_tasks(_steps_of(traces))),
+            tasks=tuple(tasks_of_runs(trace.state for trace in traces)),
             lost_listeners=tuple(reported_listeners(_steps_of(traces))),
             reference=text(self._plan.summary.get("reference")),
             purpose=text(self._plan.summary.get("purpose")),

@@ -15,6 +15,7 @@ from html.parser import HTMLParser
 from typing import Any, Final
 
 import jinja2
+from jinja2.runtime import Context
 from markupsafe import Markup
 
 import drengine
@@ -67,6 +68,8 @@ from drengine.model.canonical import JsonObject, digest, plain
 from drengine.model.database_status import is_online
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
+from drengine.model.read_tasks import find_task
+from drengine.model.tasks import ManualTask
 
 _MOST_ROWS: Final = 100
 """The most keys or databases that a page lists; facts.json has them all."""
@@ -226,7 +229,7 @@ def _news(facts: EvidenceFacts, protection_lines: Sequence[str], summary: str) -
     """Return what the state of protection adds to a run's summary, without commands."""
     # The first line is the recovery's result, which its own summary already has.
     lines = protection_lines if facts.protection else protection_lines[1:]
-    news = " ".join(_without_command(line) for line in lines if line not in summary)
+    news = " ".join(find_task((), line).summary for line in lines if line not in summary)
     return news.replace(" See drengine actions list", "")
 
 
@@ -253,8 +256,8 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         pretty=_pretty_json,
         md=_escape_markdown,
         without_command=_without_command,
-        split_task=words.split_task,
-        instructions_file=words.instructions_file,
+        split_task=_split_task,
+        instructions_file=_instructions_file,
         qualify_verdict=qualify_verdict,
         gauge=appearance.gauge_of,
         shown_findings=appearance.shown_findings,
@@ -275,10 +278,30 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
     return environment
 
 
-def _without_command(task: str) -> str:
-    """Return a manual task's text without its command, or a lead-in such as `To list them:`."""
-    sentence = words.STORED_INSTRUCTIONS.sub("", words.split_task(task)[0]).removesuffix(" cat ")
-    return words.without_lead_in(sentence)
+def _find_task(context: Context, sentence: str) -> ManualTask:
+    """Return the record of a task that a template passes to a filter as a sentence."""
+    records = [*getattr(context.get("facts"), "tasks", ())]
+    records += [task.record for task in getattr(context.get("incident"), "tasks", ())]
+    return find_task(records, sentence)
+
+
+@jinja2.pass_context
+def _split_task(context: Context, sentence: str) -> tuple[str, str]:
+    """Return a manual task's description and its command; the command may be empty."""
+    task = _find_task(context, sentence)
+    return task.description, task.command
+
+
+@jinja2.pass_context
+def _without_command(context: Context, sentence: str) -> str:
+    """Return a manual task without its command, or a lead-in such as `To list them:`."""
+    return _find_task(context, sentence).summary
+
+
+@jinja2.pass_context
+def _instructions_file(context: Context, sentence: str) -> str:
+    """Return the file name under which a task's instructions are copied; empty if it has none."""
+    return _find_task(context, sentence).instructions_file
 
 
 def _escape_markdown(value: object) -> str:

@@ -14,7 +14,7 @@ from drengine.model.database_status import is_inaccessible
 from drengine.model.facts import EvidenceFacts, StepFacts
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.known_inputs import as_names
-from drengine.model.listeners import listeners_first
+from drengine.model.read_tasks import find_task, most_urgent_first
 
 _AZURE_NAME: Final = re.compile(r"(?!.{8}-.{4}-.{4}-)[A-Za-z][\w-]{0,126}")
 """An input that names something in Azure: not a number, a time, or an application's id."""
@@ -101,7 +101,8 @@ def work_of(facts: EvidenceFacts) -> tuple[tuple[str, NoteFacts | None], ...]:
     """Return each manual task with the note that marks it done, or None; open tasks come first."""
     # A task is done if the first line of a note is its `done_text`.
     last_notes = {note.words.partition("\n")[0]: note for note in facts.notes}
-    tasks = listeners_first(facts.work_left, facts.lost_listeners)
+    records = (find_task(facts.tasks, sentence) for sentence in facts.work_left)
+    tasks = [task.sentence for task in most_urgent_first(records, facts.lost_listeners)]
     pairs = [(task, last_notes.get(done_text(task))) for task in tasks]
     return tuple(sorted(pairs, key=lambda pair: pair[1] is not None))
 

@@ -137,7 +137,7 @@ def protect_again(place: Place, recovery: str) -> str:
     inputs = {"recovery": recovery, "terraform": "state.json", "storage_sas": "env:SAS"}
     run = _play(place, "mhsm-protect-again", inputs)
     status = place.run("drengine", "status", run, "-o", "json", accepts=_ENDS)
-    if not (path := re.search(r"pipelines resume: cat ([^\"]+)", status)):
+    if not (path := re.search(r"pipelines resume: (?:[^\"]* -- )?cat ([^\"]+)", status)):
         raise Failed("no manual task names the instructions")
     return Path(path[1]).read_text()
 

@@ -18,7 +18,8 @@ from drengine.model.cloud import (
     Protector,
 )
 from drengine.model.findings import Severity, all_hold
-from drengine.model.follow_up import task_key
+from drengine.model.read_tasks import tasks_in
+from drengine.model.tasks import task_key
 from drengine.model.times import instant_ms
 
 
@@ -35,8 +36,11 @@ def test_the_proof_demands_the_primary_and_lists_the_secondary_as_work_for_peopl
     assert "link and revalidate the key first" in work.advice
     assert [row["instance"] for row in found.evidence["databases"]] == ["first"]
     assert found.evidence["lost_copies"] == [{"instance": "copy", "name": "pay"}]
+    (task,) = tasks_in(found.outputs)
+    assert (task.kinds, task.resource) == (("failover-groups",), "fog")
     assert found.outputs == {
         "work_left": [work.message],
+        "manual_tasks": [task.to_json()],
         "task_kinds": {task_key(work.message): "failover-groups"},
     }
     assert found.findings[0].message.startswith("1 of 2 databases")

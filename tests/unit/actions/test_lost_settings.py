@@ -79,7 +79,8 @@ def test_the_tasks_for_a_lost_group_and_policy_record_what_a_follow_up_must_comp
     azure = SimpleNamespace(sql=World(since=LATER, policy={}, has_group=False))
     ctx = context(azure, values={"groups": [GROUP]}, inputs={"incident_at": INCIDENT})
     outputs = asyncio.run(LOST_SETTINGS.verify(ctx)).outputs
-    assert sorted(outputs["task_kinds"].values()) == ["failover-groups", "retention", "retention"]
+    kinds = sorted(outputs["task_kinds"].values())
+    assert kinds == ["failover-groups", "listener", "retention", "retention"]
 
 
 def test_databases_that_healed_in_time_have_lost_nothing():
@@ -211,4 +212,8 @@ def test_what_thousands_of_databases_have_lost_fits_into_records():
     found = asyncio.run(LOST_SETTINGS.verify(ctx))
     assert len(found.evidence["lost"]) == 3_000
     assert found.outputs[WORK_LEFT][-1].startswith("database owner: 2800 more")
-    assert max(len(canonical(one)) for one in (read, found.outputs)) < 200_000
+    outputs = dict(found.outputs)
+    records = outputs.pop("manual_tasks")
+    assert max(len(canonical(one)) for one in (read, outputs)) < 200_000
+    assert len(records) == len(outputs["work_left"])
+    assert len(canonical(records)) < 300_000

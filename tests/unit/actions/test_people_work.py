@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,7 +16,7 @@ from support.fake_reads import context, target
 from drengine.actions.estate.put_back import KINDS
 from drengine.actions.people_work import _ABOUT, PEOPLE_WORK
 from drengine.errors import AzureError, Waiting
-from drengine.model.follow_up import task_key
+from drengine.model.tasks import task_key
 
 CLOSED = {"defaultAction": "Deny", "bypass": "None"}
 TRUSTING = {"defaultAction": "Deny", "bypass": "AzureServices"}
@@ -116,6 +117,15 @@ def test_the_run_waits_for_an_endpoint_only_where_instances_need_one(
     with pytest.raises(Waiting, match="the run waits for people: Ann: make an endpoint") as caught:
         left(hsm, work, inventory=before)
     assert "drengine resume r-0123456789ab" in caught.value.hint
+
+
+@pytest.mark.parametrize(("is_lab", "prefix"), [(True, "drengine lab exec -- "), (False, "")])
+def test_the_command_that_a_run_in_a_lab_waits_for_stays_in_the_lab(is_lab, prefix):
+    work = {"who": "Ann", "do": "lock", "command": "tofu apply", "check": "lock", "wait": True}
+    azure = SimpleNamespace(hsms=SimpleNamespace(get=AsyncMock(return_value=None)))
+    ctx = context(azure, values={"work": [work]})
+    with pytest.raises(Waiting, match=f"Ann: lock: {prefix}tofu apply"):
+        asyncio.run(PEOPLE_WORK.verify(replace(ctx, where=replace(ctx.where, lab=is_lab))))
 
 
 def test_endpoints_that_did_not_come_back_are_left_though_the_firewall_is_open():

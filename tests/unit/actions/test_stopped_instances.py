@@ -280,7 +280,9 @@ def test_a_run_and_a_check_give_the_same_remedy():
     ctx = context(None)
     consumer = instance_as_consumer(f"{MI}/dev", OLD)
     remedy = find_remedy(consumer, KeyState(Cause.STOPPED, ""), ctx.target, ctx.where.subscription)
-    assert stopped_task(ctx, consumer.id, OLD).endswith(f"{remedy.advice}: {remedy.command}")
+    assert stopped_task(ctx, consumer.id, OLD).sentence.endswith(
+        f"{remedy.advice}: {remedy.command}"
+    )
 
 
 def test_a_refusal_for_a_stopped_member_says_how_to_start_it_and_resume():

@@ -9,34 +9,37 @@ from typing import Any
 from support.fake_reads import context
 
 from drengine.actions.consumers.remedy import list_failed_switch
-from drengine.evidence.text import split_task
 from drengine.model.consumers import STORAGE_ACCOUNT
-from drengine.model.follow_up import TASK_KINDS, task_key
-from drengine.model.listeners import listeners_first
-from drengine.model.run import WORK_LEFT, StepStatus
+from drengine.model.read_tasks import most_urgent_first, tasks_in
+from drengine.model.run import StepStatus
+from drengine.model.tasks import TASK_KINDS, ManualTask, task_key
 
-ACCOUNT: Any = SimpleNamespace(name="st-data", type=STORAGE_ACCOUNT, location="westeurope")
+ACCOUNT: Any = SimpleNamespace(
+    id="/st-data", name="st-data", type=STORAGE_ACCOUNT, location="westeurope"
+)
 BY_HAND = "az storage account update"
 
 
-def task_after(code: str, response: str) -> str:
+def task_after(code: str, response: str) -> ManualTask:
     switch = SimpleNamespace(status=StepStatus.SKIPPED, last_code=code)
     ctx = context(None, by_action={"consumer.repoint": switch})
     ctx = replace(ctx, inputs={**ctx.inputs, "resource_group": "keys"})
     outputs: Any = list_failed_switch(ctx, ACCOUNT, response, BY_HAND)
-    (task,) = outputs[WORK_LEFT]
-    assert outputs[TASK_KINDS] == {task_key(task): "consumers"}
-    return str(task)
+    (task,) = tasks_in(outputs)
+    assert outputs[TASK_KINDS] == {task_key(task.sentence): "consumers"}
+    assert (task.resource, task.hsm) == ("/st-data", "target")
+    assert task.without_key == "the storage account st-data"
+    return task
 
 
 def test_a_consumer_that_needs_the_old_address_is_not_told_to_try_again():
     response = "The request url https://source.managedhsm.azure.net/keys/k is not found"
-    assert BY_HAND not in task_after("HttpResourceNotFound", response)
+    assert BY_HAND not in task_after("HttpResourceNotFound", response).sentence
 
 
 def test_a_consumer_that_needs_the_old_address_gets_the_failback_to_the_old_name():
     response = "The request url https://source.managedhsm.azure.net/keys/k is not found"
-    _, commands = split_task(task_after("HttpResourceNotFound", response))
+    commands = task_after("HttpResourceNotFound", response).command
     assert commands.startswith("drengine inventory --hsm target ")
     inputs = {
         "source_hsm=target",
@@ -49,10 +52,11 @@ def test_a_consumer_that_needs_the_old_address_gets_the_failback_to_the_old_name
 
 def test_the_task_of_a_consumer_without_its_key_comes_first():
     task = task_after("Conflict", "it is locked")
-    assert listeners_first(["network team: create an endpoint", task], ())[0] == task
+    other = ManualTask("endpoint", "network team", "create an endpoint")
+    assert most_urgent_first([other, task], ())[0] == task
 
 
 def test_a_missing_permission_leaves_the_command_to_someone_who_has_it():
     task = task_after("AuthorizationFailed", "no authorization to perform write")
-    assert "lacks that permission" in task
-    assert task.endswith(BY_HAND)
+    assert "lacks that permission" in task.text
+    assert task.command == BY_HAND

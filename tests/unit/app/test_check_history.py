@@ -49,6 +49,7 @@ from drengine.kit.people import remove
 from drengine.model.forecast import Forecast, LossForecast
 from drengine.model.records import FIRST_PREV, Draft
 from drengine.model.records import RecordType as R
+from drengine.model.tasks import ManualTask
 from drengine.model.times import DAY_MS
 from drengine.trust.approval import ApprovalStatement, Asked
 from drengine.trust.signatures import sign_envelope
@@ -503,7 +504,8 @@ def test_a_consumer_that_a_run_could_not_switch_points_to_its_open_task():
     subjects = {"storage": "the storage account files", "server": "the SQL server files"}
     todo = tuple(Todo("consumer-key", message, "az update") for message in subjects)
     check = ReadinessCheck(RUN, HSM, False, NOW, todo, subjects=subjects)
-    task = Task("MT-1", "owner of files: the storage account files has no key: 404", (RUN,))
+    record = ManualTask("switch", "owner of files", "404", without_key="the storage account files")
+    task = Task("MT-1", record, (RUN,))
     assert [finding.advice for finding in findings.point_to_tasks(check, [task]).todo] == [
         "Its manual task has the next step: drengine actions show MT-1",
         "az update",

@@ -27,10 +27,12 @@ from drengine.model.listeners import (
     listener_outputs,
 )
 from drengine.model.records import RecordType as R
+from drengine.model.tasks import store_tasks
 
 LISTENER, HOST = "fog.zone.database.windows.net", "mi-a.zone.database.windows.net"
 LOST = LostListener.of_group("fog", "mi-a", HOST, is_serving=True)
 (SENTENCE,) = listener_lines([LOST])
+REPORTED = listener_outputs([LOST]) | store_tasks([LOST.manual_task], hsm="target")
 
 
 @pytest.fixture
@@ -44,7 +46,7 @@ def recovery(estate):
     """A recovery in which an urgent task comes before the step that finds the listener lost."""
     story = estate.begin(RECOVERY, incident_at=INCIDENT)
     story.reads("keys", evidence=estate.tell.KEYS, outputs={"work_left": ["back up"], "urgent": 1})
-    return estate.finish(story.reads("work", outputs=listener_outputs([LOST])))
+    return estate.finish(story.reads("work", outputs=REPORTED))
 
 
 def result_of(estate, story):
@@ -102,21 +104,21 @@ def test_a_follow_up_repeats_it_while_it_waits_and_if_it_restores_no_group(estat
 
 def test_the_task_closes_when_a_follow_up_finds_the_group_working(estate, recovery):
     follow_up = estate.follow_up(recovery, LOCK, **{WORKING_GROUPS: ["fog"]})
-    assert read_run(estate.store, recovery.run).own_tasks[LOST.task].is_done
+    assert read_run(estate.store, recovery.run).own_tasks[LOST.manual_task.id].is_done
     for story in (recovery, follow_up):
         assert SENTENCE not in result_of(estate, story).lines()
 
 
 def test_a_group_that_a_later_follow_up_loses_again_opens_the_task_again(estate, recovery):
     estate.follow_up(recovery, **{WORKING_GROUPS: ["fog"]})
-    estate.follow_up(recovery, LOCK, **listener_outputs([LOST]))
+    estate.follow_up(recovery, LOCK, **REPORTED)
     assert result_of(estate, recovery).lines()[0] == SENTENCE
 
 
 def test_a_later_recovery_repeats_it_until_the_group_is_back(estate):
     hsm = {"incident_at": INCIDENT, "source_hsm": "hsm", "target_hsm": "hsm"}
     first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=estate.tell.KEYS)
-    estate.finish(first.reads("work", outputs=listener_outputs([LOST])))
+    estate.finish(first.reads("work", outputs=REPORTED))
     second = estate.recover(**hsm)
     waiting = estate.begin(FOLLOW_UP, recovery=second.run, target_hsm="hsm")
     assert lost_listener_lines(read_run(estate.store, waiting.run)) == [SENTENCE]
@@ -161,7 +163,7 @@ def test_a_group_that_a_follow_up_has_deleted_is_a_lost_listener_until_it_works(
 def test_the_follow_up_of_a_later_recovery_closes_the_tasks_of_the_earlier_one(estate):
     hsm = {"incident_at": INCIDENT, "source_hsm": "hsm", "target_hsm": "hsm"}
     first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=estate.tell.KEYS)
-    estate.finish(first.reads("work", outputs=listener_outputs([LOST])))
+    estate.finish(first.reads("work", outputs=REPORTED))
     estate.follow_up(first, LOCK, hsm="hsm")
     second = estate.recover(**hsm)
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace as Fake
 
 import pytest
 from support import kits
-from support.told_estate import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate
+from support.told_estate import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate, mark_tasks
 
 from drengine.actions.registry import CATALOGUE
 from drengine.actions.sql.databases import _LOST_WHEN_LATE
@@ -32,7 +32,6 @@ from drengine.evidence.report.render import render_executive, render_html, rende
 from drengine.evidence.report.summary import IRREVERSIBLE, irreversible_requests, not_proved
 from drengine.journal.sqlite import SqliteStore
 from drengine.kit.people import remove
-from drengine.model.follow_up import mark_tasks
 from drengine.model.incident import NOTED, done_text
 from drengine.model.records import RecordType as R
 from drengine.model.run import UNVERIFIED
@@ -126,6 +125,8 @@ def open_tasks(command):
 
 
 LOCK_TASK = "HSM administrator: lock the HSM: az lock create -n keep"
+LOCK_KIND = mark_tasks("locks", [LOCK_TASK])
+LATE_TASK = _LOST_WHEN_LATE.sentence
 APP_TASK = "owners of applications: replace the old address: az graph query -q old"
 
 
@@ -218,14 +219,14 @@ def test_a_task_stays_on_the_checklist_until_it_is_ticked_off(estate, command):
 
 
 def test_a_task_that_was_ticked_off_on_the_page_has_left_the_checklist(estate, command):
-    recovery = estate.recover(APP_TASK, LOCK_TASK)
+    recovery = estate.recover(APP_TASK, LOCK_TASK, marks=LOCK_KIND)
     recovery.leases[recovery.run] = estate.store.acquire(recovery.run, "the page")
     recovery.say(R.NOTE, actor="operator:dana", why=done_text(APP_TASK), **{NOTED: recovery.now})
     assert [*open_tasks(command)] == ["lock the HSM"]
 
 
 def test_a_follow_up_takes_a_task_over_only_if_it_has_compared_the_same_thing(estate, command):
-    recovery = estate.recover(LOCK_TASK)
+    recovery = estate.recover(LOCK_TASK, marks=LOCK_KIND)
     estate.follow_up(recovery, compared=["endpoints"])
     assert [*open_tasks(command)] == ["lock the HSM"]
     follow_up = estate.follow_up(recovery, LOCK, compared=["locks"])
@@ -246,9 +247,11 @@ def test_a_task_is_done_only_if_the_follow_up_misses_nothing_of_it(estate, comma
     repeated = "owner of files: restore the key (this run tried and failed; see its task)"
     stopped, role = "database owner: dev is stopped", "operator: assign the role"
     shop = "owner of the SQL server shop: it lacks its key"
-    marks = mark_tasks("consumers", [no_key, shop], mark_tasks("protectors", [stopped]))
+    marks = mark_tasks("consumers", [no_key, shop], mark_tasks("protectors", [stopped], LOCK_KIND))
     marks = mark_tasks("azure-roles", [role], marks)
-    recovery = estate.recover(no_key, shop, stopped, role, LOCK_TASK, _LOST_WHEN_LATE, marks=marks)
+    recovery = estate.recover(
+        no_key, shop, stopped, role, LOCK_TASK, of_action=[LATE_TASK], marks=marks
+    )
     story = estate.begin(FOLLOW_UP, recovery=recovery.run, inventory="one")
     proof = {
         "missing": [{"kind": "consumers", "what": "the key of files"}],
@@ -297,9 +300,10 @@ def test_a_comparison_of_the_consumers_closes_their_tasks_without_changing_the_j
     marked = "owner of des-vms: give it a key"
     listed = "HSM administrator: switch sql-shop: drengine plan consumers-repoint --class drill"
     released = "owner of st-data: it is not switched: refused"
-    recovery = estate.recover(
-        marked, listed, released, APP_TASK, marks=mark_tasks("consumers", [marked])
-    )
+    story = estate.begin(RECOVERY, runbook="mhsm-full-recovery", incident_at=INCIDENT)
+    of_action = {"work_left": [marked, released], **mark_tasks("consumers", [marked])}
+    story.reads("keys", evidence=estate.tell.KEYS, outputs=of_action)
+    recovery = estate.finish(story.reads("work", outputs={"work_left": [listed, APP_TASK]}))
     journal = list(estate.store.read(recovery.run))
     estate.follow_up(recovery, compared=["locks"])
     assert len(open_tasks(command)) == 4
@@ -310,11 +314,12 @@ def test_a_comparison_of_the_consumers_closes_their_tasks_without_changing_the_j
 
 def test_a_consumer_that_each_follow_up_fails_to_switch_has_one_open_task(estate, command):
     refused = "owner of st-data: it is not switched: refused"
-    recovery = estate.recover(refused)
-    estate.follow_up(recovery, tasks=[refused], compared=["consumers"])
+    marks = mark_tasks("consumers", [refused])
+    recovery = estate.recover(of_action=[refused])
+    estate.follow_up(recovery, tasks=[refused], marks=marks, compared=["consumers"])
     (first,) = command("actions", "list", "-o", "json")["actions"]
     command("actions", "close", first["id"], "--note", "done")
-    last = estate.follow_up(recovery, tasks=[refused], compared=["consumers"])
+    last = estate.follow_up(recovery, tasks=[refused], marks=marks, compared=["consumers"])
     assert [row["run"] for row in command("actions", "list", "-o", "json")["actions"]] == [last.run]
 
 
@@ -359,7 +364,7 @@ def test_the_present_state_comes_before_what_an_earlier_run_found(estate, comman
 
 
 def test_comparing_with_before_is_done_only_by_a_complete_inventory(estate, command):
-    recovery = estate.recover(_LOST_WHEN_LATE)
+    recovery = estate.recover(of_action=[LATE_TASK])
     estate.follow_up(recovery, compared=["failover-groups"], not_checked=["retention"])
     (row,) = open_tasks(command).values()
     assert "couldn't compare all of this" in row["note"]
@@ -378,7 +383,7 @@ def test_a_task_with_recorded_kinds_closes_once_all_are_compared_whatever_it_say
 def test_the_task_for_late_instances_closes_when_a_run_has_switched_them_all(estate, command):
     hsms = {"incident_at": INCIDENT, "source_hsm": "lost", "target_hsm": "new"}
     plan = "drengine plan sqlmi-repoint --input source_hsm=lost --input only_instances=/A,/b"
-    estate.recover(f"database owner: run this: {plan} --out late.json", **hsms)
+    estate.recover(of_action=[f"database owner: run this: {plan} --out late.json"], **hsms)
 
     def switch(instances):
         return estate.begin({"work": "people.work"}, only_instances=instances, **hsms).reads("work")
@@ -439,7 +444,7 @@ def test_the_report_of_a_recovery_dates_its_own_summary(estate):
 
 
 def test_several_tasks_are_closed_together_in_any_case_or_not_at_all(estate, command, capsys):
-    estate.recover(APP_TASK, LOCK_TASK)
+    estate.recover(APP_TASK, LOCK_TASK, marks=LOCK_KIND)
     ids = [row["id"] for row in open_tasks(command).values()]
     assert run(["actions", "close", ids[0], "mt-0", "--note", "done"]) == 3
     assert "there is no manual task 'mt-0'" in capsys.readouterr().err
@@ -449,7 +454,7 @@ def test_several_tasks_are_closed_together_in_any_case_or_not_at_all(estate, com
 
 
 def test_a_task_that_a_complete_comparison_closed_says_that_nothing_is_missing(estate, command):
-    recovery = estate.recover(LOCK_TASK)
+    recovery = estate.recover(LOCK_TASK, marks=LOCK_KIND)
     estate.follow_up(recovery, compared=["locks"])
     assert "checked this since, and found none of it missing" in command("status", recovery.run)
 
@@ -516,7 +521,7 @@ def test_with_a_kit_a_closure_counts_while_its_signer_is_an_operator(estate, kit
 
 @pytest.mark.usefixtures("kit_site")
 def test_with_a_kit_an_unsigned_closure_or_tick_leaves_the_task_open(estate, command):
-    recovery = estate.recover(APP_TASK, LOCK_TASK)
+    recovery = estate.recover(APP_TASK, LOCK_TASK, marks=LOCK_KIND)
     recovery.leases[recovery.run] = estate.store.acquire(recovery.run, "the page")
     recovery.say(R.NOTE, actor="operator:otto", why=done_text(APP_TASK), **{NOTED: recovery.now})
     lock = open_tasks(command)["lock the HSM"]

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.told_estate import ELSEWHERE, INCIDENT, LOCK, RECOVERY
+from support.told_estate import ELSEWHERE, INCIDENT, LOCK, RECOVERY, mark_tasks
 from unit.evidence.incident_night import TASK, night, shown
 
 from drengine.app.evidence.seal import SealOptions, seal
@@ -63,7 +63,8 @@ def test_a_report_that_is_written_again_knows_the_closed_task(night, protected):
 
 
 def test_a_task_that_another_has_replaced_is_not_counted_as_done(night):
-    recovery = night.estate.recover("operator: lock the HSM: az lock create -n keep")
+    lock = "operator: lock the HSM: az lock create -n keep"
+    recovery = night.estate.recover(lock, marks=mark_tasks("locks", [lock]))
     night.estate.follow_up(recovery, LOCK, compared=["locks"])
     folder = night.folder()
     assert shown(folder, "open-tasks").startswith("Open tasks 1 0 done")

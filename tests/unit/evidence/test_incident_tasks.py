@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 from support import kits
-from support.told_estate import INCIDENT, LOCK, RECOVERY, Estate
+from support.told_estate import INCIDENT, LOCK, RECOVERY, Estate, mark_tasks
 
 from drengine.app.kit.identity import Identity, save_identity
 from drengine.app.kit.journals import KitCopy
@@ -45,7 +45,8 @@ class Machines:
         return story
 
     def recover(self, *tasks):
-        return self.publish(self.estate.recover(*tasks, **UNDELETE))
+        marks = mark_tasks("locks", [LOCK_TASK])
+        return self.publish(self.estate.recover(*tasks, marks=marks, **UNDELETE))
 
     def type(self, name, *words, code=0):
         """Run a command on someone's machine, and return what it prints."""

@@ -1,0 +1,14 @@
+"""Turn the manual tasks that an action leaves into its outputs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from drengine.actions.action import StepContext
+from drengine.model.tasks import ManualTask, production_hsm, store_tasks
+
+
+def task_outputs(ctx: StepContext, tasks: Iterable[ManualTask]) -> dict[str, Any]:
+    """Return the outputs that list a step's manual tasks. They replace those that it had listed."""
+    return store_tasks(tasks, production_hsm(ctx.inputs, (step.action for step in ctx.steps)))

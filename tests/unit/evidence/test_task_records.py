@@ -1,0 +1,256 @@
+"""A manual task is a record: its words decide neither its id nor whether it is closed."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from support.fake_reads import context
+from support.told_estate import FOLLOW_UP, INCIDENT, RECOVERY, Estate
+
+from drengine.actions.people_work import PEOPLE_WORK, _as_record
+from drengine.actions.registry import CATALOGUE
+from drengine.app.evidence.corrective_actions import list_actions
+from drengine.app.home import Home
+from drengine.app.status.view import read_run
+from drengine.evidence.corrective_actions_store import change_task
+from drengine.evidence.report.render import render_markdown
+from drengine.journal.codec import MAX_LINE_BYTES
+from drengine.journal.sqlite import SqliteStore
+from drengine.model.canonical import canonical, sha256_hex
+from drengine.model.earlier_releases.tasks import read_sentence
+from drengine.model.follow_up import item_id_of
+from drengine.model.read_tasks import tasks_in
+from drengine.model.tasks import LATE_SWITCH, ManualTask, production_hsm, store_tasks
+from drengine.runbook.loader import load_runbook
+from drengine.runbook.step_values import step_values
+
+COMPARED = ["locks", "diagnostics", "endpoints", "consumers"]
+OWN_TASKS = [
+    {"who": "payroll", "do": "lock the account", "command": "az lock create -n payroll"},
+    {"who": "SOC", "do": "send the log", "command": "az monitor diagnostic-settings create -n fw"},
+    {"who": "network team", "do": "create one", "command": "az network private-endpoint create"},
+]
+TERRAFORM = ManualTask("apply", "platform team", "deploy", "terraform apply -var 'a=b c'")
+HSMS = {"incident_at": INCIDENT, "source_hsm": "lost", "target_hsm": "new"}
+
+
+@pytest.fixture
+def estate(tell, tmp_path):
+    with SqliteStore(tmp_path / "home") as store:
+        yield Estate(tell, store)
+
+
+def recover(estate, outputs, runbook=""):
+    story = estate.begin(RECOVERY, runbook=runbook, **HSMS)
+    story.reads("keys", evidence=estate.tell.KEYS).reads("work", outputs=outputs)
+    return estate.finish(story)
+
+
+def follow_up(estate, recovery, missing=(), listed=(), **more):
+    story = estate.begin(FOLLOW_UP, recovery=recovery.run, inventory="one")
+    story.reads("prove", outputs={"compared": COMPARED, **store_tasks(missing, "new"), **more})
+    return estate.finish(story.reads("work", outputs=store_tasks(listed, "new")))
+
+
+def checklist(estate, recovery):
+    return read_run(estate.store, recovery.run).checklist
+
+
+def close(estate, task_id, run):
+    change = {"at": "2027-01-01T00:00:00.000Z", "status": "closed", "note": "done"}
+    change_task(estate.store.home, {"id": task_id, "title": "", "run": run}, change)
+
+
+@pytest.mark.parametrize("runbook", ["payroll-recovery", "mhsm-full-recovery"])
+@pytest.mark.parametrize("has_records", [True, False], ids=["this version", "an earlier release"])
+def test_no_comparison_closes_the_tasks_of_a_company(estate, runbook, has_records):
+    outputs = asyncio.run(PEOPLE_WORK.verify(context(None, values={"work": OWN_TASKS}))).outputs
+    if not has_records:
+        outputs = {"work_left": outputs["work_left"]}
+    recovery = recover(estate, outputs, runbook)
+    follow_up(estate, recovery)
+    assert [task.status for task in checklist(estate, recovery)] == ["open"] * 3
+
+
+@pytest.mark.parametrize(("runbook", "status"), [("mhsm-failback", "closed"), ("own", "open")])
+def test_a_shipped_task_from_before_kinds_were_recorded_still_closes(estate, runbook, status):
+    lock = (
+        "HSM administrator: lock the target, so that it is not deleted by mistake: az lock create"
+        " -n keep --resource /providers/Microsoft.KeyVault/managedHSMs/new"
+    )
+    recovery = recover(estate, {"work_left": [lock]}, runbook)
+    follow_up(estate, recovery)
+    assert [task.status for task in checklist(estate, recovery)] == [status]
+
+
+def tell_incident(estate, word):
+    """Tell an incident with a task of every sort, worded by `word`; return what became of each."""
+
+    def task(name, **members):
+        return ManualTask(name, word("owner"), word(name), f"tool --for {name}", **members)
+
+    def of_consumer(name, resource, **members):
+        return task(name, kinds=("consumers",), resource=resource, **members)
+
+    late = {"source_hsm": "lost", "only_instances": "/a"}
+    tasks = [
+        task("own"),
+        task("ticked"),
+        task("lock", kinds=("locks",)),
+        task("region", kinds=("regions",)),
+        task("late", kinds=(LATE_SWITCH,), switch_inputs=late),
+        of_consumer("healed", "/other/files"),
+        of_consumer("waived", "/disks"),
+        of_consumer("refused", "/group/files", without_key="the storage account files"),
+    ]
+    recovery = recover(estate, store_tasks(tasks, "new"))
+    close(estate, checklist(estate, recovery)[2].id, recovery.run)
+    estate.finish(estate.begin({"work": "people.work"}, only_instances="/a", **HSMS).reads("work"))
+    follow_up(
+        estate,
+        recovery,
+        missing=[of_consumer("repeated", "/group/files", repeats_switch=True)],
+        listed=[of_consumer("refused-again", "/group/files")],
+        accepted=[{"id": item_id_of("consumers", "/disks"), "kind": "consumers", "what": word("")}],
+    )
+    return {
+        task.record.id: (task.closed_as if task.is_done else "open", task.id, task.record.commands)
+        for task in checklist(estate, recovery)
+    }
+
+
+def test_rewording_every_task_changes_no_id_state_or_command(tell, estate, tmp_path):
+    plain = tell_incident(estate, str)
+    assert [(name, state) for name, (state, _, _) in plain.items()] == [
+        ("refused", "replaced"),
+        ("own", "open"),
+        ("ticked", "done"),
+        ("lock", "done"),
+        ("region", "open"),
+        ("late", "done"),
+        ("healed", "done"),
+        ("waived", "accepted"),
+        ("repeated", "replaced"),
+        ("refused-again", "open"),
+    ]
+    misleading = "owner of files: it has no key: this run tried and failed; : az lock create {}"
+    with SqliteStore(tmp_path / "reworded") as store:
+        assert tell_incident(Estate(tell, store), misleading.format) == plain
+
+
+def records_of(runbook, step, word=str):
+    """Return the records of a step's tasks, with a constant in place of each expression."""
+    work = []
+    for task in step.with_["work"]:
+        filled = {key: re.sub(r"\$\{.*?\}", "x", str(text)) for key, text in task.items()}
+        work.append(filled | {"who": word(filled["who"]), "do": word(filled["do"])})
+    values = step_values(runbook, replace(step, with_={"work": work}), {}, {}, may_refuse=True)
+    return [_as_record(context(None), task) for task in values["work"]]
+
+
+def test_rewording_the_tasks_of_the_shipped_runbooks_changes_no_id_kind_or_command():
+    ids = []
+    for file in (Path(__file__).parents[3] / "runbooks").glob("*.yaml"):
+        text = file.read_text(encoding="utf-8")
+        if "\n    work:" not in text:
+            continue
+        runbook = load_runbook(text, file.name, CATALOGUE)
+        for step in (step for step in runbook.steps if step.action == "people.work"):
+            records = records_of(runbook, step)
+            reworded = records_of(runbook, step, lambda _: "other words")
+            expected = [replace(task, owner="other words", text="other words") for task in records]
+            assert reworded == expected
+            assert all(argv[0] in ("az", "drengine") for task in records for argv in task.commands)
+            ids += [task.id for task in records]
+    assert len(set(ids)) == len(ids) > 50
+
+
+def test_a_task_of_a_runbook_is_another_one_if_a_value_in_its_text_differs():
+    text = (
+        "apiVersion: drengine/v1\nkind: Runbook\nname: own\ntitle: Own\n"
+        "inputs: {app: {type: string}}\nsteps:\n  - id: work\n"
+        "    work: [{who: Ann, do: 'restart ${inputs.app}'}]\n"
+    )
+    runbook = load_runbook(text, "own.yaml", CATALOGUE)
+
+    def id_for(app):
+        scope = {"inputs": {"app": app}}
+        return step_values(runbook, runbook.steps[0], {}, scope, may_refuse=True)["work"][0]["id"]
+
+    assert id_for("shop") == id_for("shop") != id_for("payroll")
+
+
+def test_a_task_of_an_earlier_release_keeps_its_id_and_closure_when_it_is_listed_again(estate):
+    recovery = recover(estate, {"work_left": [TERRAFORM.sentence]})
+    released_id = "MT-" + sha256_hex(f"{recovery.run}\n{TERRAFORM.sentence}".encode())[:6]
+    close(estate, released_id, recovery.run)
+    later = follow_up(estate, recovery, listed=[TERRAFORM])
+    (task,) = checklist(estate, recovery)
+    assert (task.id, task.status, task.runs) == (released_id, "closed", (recovery.run, later.run))
+    assert read_run(estate.store, later.run).own_tasks["apply"].id == released_id
+
+
+def test_a_closure_counts_that_a_machine_with_an_earlier_release_makes(estate):
+    recovery = recover(estate, store_tasks([TERRAFORM], "new"))
+    released_id = "MT-" + sha256_hex(f"{recovery.run}\n{TERRAFORM.sentence}".encode())[:6]
+    close(estate, released_id, recovery.run)
+    assert [task.status for task in checklist(estate, recovery)] == ["closed"]
+
+
+def test_two_tasks_with_one_id_are_closed_separately(estate):
+    recovery = recover(estate, store_tasks([TERRAFORM, replace(TERRAFORM, text="check")], "new"))
+    close(estate, checklist(estate, recovery)[0].id, recovery.run)
+    assert [task.status for task in checklist(estate, recovery)] == ["closed", "open"]
+
+
+def test_the_command_of_any_program_is_shown_as_a_command(estate):
+    recovery = recover(estate, store_tasks([TERRAFORM], "new"))
+    (row,) = list_actions(Home(estate.store.home), checklist(estate, recovery))
+    assert (row["owner"], row["title"], row["hsm"]) == ("platform team", "deploy", "new")
+    assert row["commands"] == [["terraform", "apply", "-var", "a=b c"]]
+    report_lines = map(str.strip, render_markdown(estate.facts(recovery)).splitlines())
+    assert TERRAFORM.command in report_lines
+
+
+@pytest.mark.parametrize(
+    "sentence",
+    [
+        "look for consumers",
+        "Ann: ends with a colon:",
+        "Ann: it failed. Run: az fix: az more",
+        ": az fix",
+        f"Ann: read them: cat '/my home/{'0' * 64}'",
+    ],
+)
+def test_a_converted_task_has_the_sentence_that_it_was_read_from(sentence):
+    assert read_sentence(sentence).sentence == sentence
+
+
+def test_a_thousand_tasks_fit_into_a_journal_line_and_keep_their_kinds():
+    tasks = [
+        ManualTask(str(number), "Ann", f"switch {number}", "az " + "x" * 500, kinds=("consumers",))
+        for number in range(1000)
+    ]
+    outputs = store_tasks(tasks, "new")
+    assert len(canonical(outputs)) < MAX_LINE_BYTES
+    assert [(task.sentence, task.kinds) for task in tasks_in(outputs)] == [
+        (task.sentence, task.kinds) for task in tasks
+    ]
+
+
+@pytest.mark.parametrize(
+    ("inputs", "actions", "production"),
+    [
+        ({}, ["hsm.purge_copy"], "b"),
+        ({}, ["backup.delete_copy"], "a"),
+        ({"standby_hsm": "b"}, [], "a"),
+        ({"standby_hsm": "b", "incident_at": INCIDENT}, [], "b"),
+    ],
+    ids=["recovery", "rehearsal", "standby", "takeover"],
+)
+def test_a_task_assumes_the_hsm_that_is_in_production_after_its_run(inputs, actions, production):
+    assert production_hsm({"source_hsm": "a", "target_hsm": "b", **inputs}, actions) == production
