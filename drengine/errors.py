@@ -6,6 +6,11 @@ step. Neither ever contains a secret.
 
 from __future__ import annotations
 
+from typing import Final, Self
+
+SIGN_IN: Final = "az login"
+"""The hint of an error that only needs a new sign-in."""
+
 
 class DrError(Exception):
     """Base of all errors that drengine raises on purpose.
@@ -15,10 +20,16 @@ class DrError(Exception):
         hint: what to do next, often a command; may be empty.
         code: overrides the class's stable code (`DR-…`).
         exit_code: overrides the class's exit code.
+
+    Attributes:
+        traits: what code needs to know about the error; see `model/traits.py`.
+        commands: those in the hint that remove the cause. `status` lists them as next commands.
     """
 
     code: str = "DR-X000"
     exit_code: int = 1
+    traits: tuple[str, ...] = ()
+    commands: tuple[str, ...] = ()
 
     def __init__(
         self, message: str, *, hint: str = "", code: str = "", exit_code: int | None = None
@@ -28,6 +39,11 @@ class DrError(Exception):
         self.hint = hint
         self.code = code or type(self).code
         self.exit_code = type(self).exit_code if exit_code is None else exit_code
+
+    def with_traits(self, *traits: str) -> Self:
+        """Give the error these traits, and return it."""
+        self.traits = traits
+        return self
 
     def to_json(self) -> dict[str, str | int]:
         """Return the error as the JSON object that `-o json` prints and the journal keeps."""

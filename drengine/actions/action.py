@@ -48,6 +48,7 @@ from drengine.model.run import RunState, StepState
 from drengine.model.runbook import RunClass
 from drengine.model.secret import Secret
 from drengine.model.shapes.members import result_shape
+from drengine.model.traits import Trait
 from drengine.rules.contract import Rule, RuleContext
 from drengine.shell import command
 
@@ -306,10 +307,15 @@ class Stale:
 
 @dataclass(frozen=True, slots=True)
 class Undecidable:
-    """The resource exists, but belongs to someone else or differs. A person must decide."""
+    """The resource exists, but belongs to someone else or differs. A person must decide.
+
+    Attributes:
+        traits: those of the error that is recorded.
+    """
 
     why: str
     advice: str = ""
+    traits: tuple[Trait, ...] = ()
 
 
 ProbeResult = Absent | Present | InProgress | Busy | Stale | Undecidable

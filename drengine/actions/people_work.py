@@ -27,6 +27,7 @@ from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.resources import Change, Next, join_commands
 from drengine.model.tasks import ManualTask, task_id
+from drengine.model.traits import Trait
 from drengine.shell import command, name_subscriptions, prefix_commands, split_commands
 
 TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
@@ -105,7 +106,7 @@ class PeopleWork(ReadAction):
                 raise Waiting(
                     f"the run waits for people: {_format_awaited(ctx, record)}",
                     hint=f"Then: {resume}   # where it is not needed: {skip}",
-                )
+                ).with_traits(Trait.PLANNED_WAIT)
             open_tasks.append(record)
         text = f"{len(tasks) - len(open_tasks)} of {len(tasks)} manual tasks are done"
         return Verified((ok("work", text),), task_outputs(ctx, open_tasks))

@@ -38,9 +38,10 @@ from drengine.model.catalogue import (
     Parameter,
     Repeat,
 )
-from drengine.model.findings import block, ok
+from drengine.model.findings import Finding, block, ok
 from drengine.model.ids import command_name
 from drengine.model.secret import MASK, NOT_KEPT
+from drengine.model.traits import COMMAND_OUTPUT, Trait
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
 from drengine.shell import command
@@ -157,15 +158,23 @@ class RunCommand(Action):
                 "Let the command or its check print a line NAME=VALUE, without a secret."
                 f" For this run:\n{found_command(ctx.run, ctx.step, to_set)}"
             )
-            return Verified((block("outputs", f"not printed: {', '.join(missing)}", advice),))
-        written = str(outputs.get("output") or "nothing")
-        verdict = "its check holds" if _CHECK in ctx.values else "nothing checks it"
-        finding = ok(COMMAND, f"{verdict}; the command wrote: {written[-_MAX_SHOWN_CHARACTERS:]}")
+            failure = block("outputs", f"not printed: {', '.join(missing)}", advice)
+            return Verified((failure.with_traits(Trait.OUTPUTS_NOT_PRINTED),))
+        finding = _describe_success(outputs, has_check=_CHECK in ctx.values)
         declared = {name: outputs[name] for name in ctx.values.get("outputs", ())}
         return Verified((finding,), declared)
 
     def manual(self, ctx: StepContext) -> str:
         return command("{}", ctx.values[_RUN])
+
+
+def _describe_success(outputs: JsonObject, *, has_check: bool) -> Finding:
+    """Return the finding of a command that is done, with the end of what it wrote."""
+    written = str(outputs.get("output") or "nothing")[-_MAX_SHOWN_CHARACTERS:]
+    if has_check:
+        return ok(COMMAND, f"its check holds; the command wrote: {written}").with_traits()
+    text = f"nothing checks it; the command wrote: {written}"
+    return ok(COMMAND, text, **{COMMAND_OUTPUT: written}).with_traits(Trait.UNCHECKED_COMMAND)
 
 
 async def _wait_for_last_start(ctx: StepContext) -> bool:
@@ -215,7 +224,7 @@ def _unknown_outcome(ctx: StepContext, check_problem: str = "") -> Undecidable:
         reasons.append(f"the command was started on {place}, and may still be running there")
         advice = f"Make sure that the command has ended there. {advice}"
     why = "\n".join(filter(None, (*reasons, check_problem)))
-    return Undecidable(why or "no check tells what the command did", advice)
+    return Undecidable(why or "no check tells what the command did", advice, (Trait.NEEDS_RESOLVE,))
 
 
 def _outputs_to_set(ctx: StepContext) -> dict[str, type]:

@@ -33,7 +33,7 @@ from drengine.azure.ports import AuthKind
 from drengine.azure.request_log import RequestAttempt, attempting
 from drengine.azure.token_cache import CachedCredential, claims_unverified
 from drengine.azure.transport import SharedTransport, lab_proxy
-from drengine.errors import AzureError, InputError, LabMismatch, NotAuthorized, Throttled
+from drengine.errors import SIGN_IN, AzureError, InputError, LabMismatch, NotAuthorized, Throttled
 from drengine.files import read_bounded
 from drengine.model.findings import Findings, warn
 from drengine.model.plan import CloudIdentity
@@ -480,7 +480,7 @@ def _claims_challenge_hint(tenant: str, claims: str) -> str:
 
 def _not_signed_in_error(error: Exception) -> NotAuthorized:
     return NotAuthorized(
-        f"signing in with the account of the Azure CLI: {error_reason(error)}", hint="az login"
+        f"signing in with the account of the Azure CLI: {error_reason(error)}", hint=SIGN_IN
     )
 
 

@@ -41,6 +41,7 @@ from drengine.azure.request_log import Flight, RequestAttempt, attempting
 from drengine.azure.transport import SharedTransport
 from drengine.azure.versions import version_hint
 from drengine.errors import (
+    SIGN_IN,
     AzureError,
     DrError,
     NoResponse,
@@ -498,7 +499,7 @@ def _describe_response(flight: Flight) -> str:
 def _access_hint(status: int, message: str) -> str:
     """Return the hint for a 401 or 403, based on the service's message."""
     if status == _UNAUTHORIZED:
-        return "az login"
+        return SIGN_IN
     if is_by_policy(message):
         return (
             "An Azure Policy forbids it, no role is missing. Where it is about public access: plan"
@@ -534,7 +535,7 @@ def _unreachable_error(what: str, error: Exception, last: Flight | None) -> Azur
         last: the last HTTP request that was attempted, if any; its host is named in the message.
     """
     if isinstance(error, ClientAuthenticationError):
-        return NotAuthorized(f"{what}: {error_reason(error)}", hint="az login")
+        return NotAuthorized(f"{what}: {error_reason(error)}", hint=SIGN_IN)
     where = f"{host_of(last.url)}: " if last is not None else ""
     hint = tls_hint(error)
     return AzureError(

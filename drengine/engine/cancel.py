@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from drengine.clock import Clock
-from drengine.engine.chain import append, draft, note_ignored, refuse_if_handed_over
+from drengine.engine.chain import append, draft, note_ignored, refuse_if_handed_over, with_traits
 from drengine.engine.core.signals import NOTES, AcceptedSignal, IgnoredSignal, Judgement
 from drengine.engine.environment import Judge
 from drengine.engine.inbox import judge_note
@@ -68,7 +68,8 @@ def cancel(
                 if isinstance(judgement, IgnoredSignal):
                     ignored_signals.append(signal)
                 state = _record_unread(store, lease, state, signal, judgement, clock=clock)
-            cancellation = draft(clock, RecordType.RUN_CANCELLED, {"reason": reason}, actor)
+            body = with_traits(RecordType.RUN_CANCELLED, {"reason": reason}, actor)
+            cancellation = draft(clock, RecordType.RUN_CANCELLED, body, actor)
             append(store, lease, state, cancellation)
             store.delete_signals(lease, [signal.id for signal in inbox])
             store.set_status(lease, "cancelled", None)

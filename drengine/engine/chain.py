@@ -30,20 +30,31 @@ from drengine.errors import (
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import JsonObject, canonical, sha256_hex
 from drengine.model.ids import RunId, root_of
-from drengine.model.records import Draft, Lease, Record, RecordType, Signal
+from drengine.model.records import ENGINE, Draft, Lease, Record, RecordType, Signal
 from drengine.model.run import UNVERIFIED, RunState
+from drengine.model.traits import TRAITS
 from drengine.shell import command
 
 if TYPE_CHECKING:  # it loads asyncio and the base of the actions, which `status` doesn't need
     from drengine.engine.environment import Environment
 
-ENGINE = "engine"
-"""The actor of the records that no person has caused."""
 
 MAX_EXCHANGES: Final = 250
 """The largest number of HTTP exchanges in one record."""
 
 _MAX_QUOTE_LENGTH: Final = 200
+
+
+def with_traits(kind: RecordType, body: JsonObject, actor: str) -> JsonObject:
+    """Return a body whose error, or the engine's stop or cancel, lists its traits even if none.
+
+    Without that member, readers would take it for an earlier release's, and search its sentences.
+    """
+    error = body.get("error")
+    if isinstance(error, dict):
+        return {**body, "error": {TRAITS: [], **error}}
+    is_end = kind in (RecordType.RUN_STOPPED, RecordType.RUN_CANCELLED, RecordType.RUN_ROLLBACK)
+    return {TRAITS: [], **body} if is_end and actor == ENGINE else body
 
 
 def draft(clock: Clock, kind: RecordType, body: JsonObject, actor: str = ENGINE) -> Draft:
@@ -228,7 +239,7 @@ class Chain:
             self.append(
                 RecordType.NOTE, {"step": body.get("step", ""), "why": why, "exchanges": earlier}
             )
-        new_record = draft(self._env.clock, kind, body, actor)
+        new_record = draft(self._env.clock, kind, with_traits(kind, body, actor), actor)
         self.state, record = append(self._env.store, self._lease, self.state, new_record)
         self._env.listener(self.state, record)
         return record

@@ -14,7 +14,7 @@ from typing import Any, Final
 from drengine.actions.tabletop import tabletop_registry
 from drengine.clock import ACTIVITY
 from drengine.engine.cancel import cancel, open_children
-from drengine.engine.chain import ENGINE, Chain
+from drengine.engine.chain import Chain
 from drengine.engine.context import ParentStep, RunContext
 from drengine.engine.core.commands import (
     Append,
@@ -48,9 +48,10 @@ from drengine.engine.send import probe, send
 from drengine.errors import NotCopied
 from drengine.model.canonical import Json, JsonObject
 from drengine.model.ids import RunId, child_id
-from drengine.model.records import RecordType
+from drengine.model.records import ENGINE, RecordType
 from drengine.model.run import RunState, RunStatus, StepStatus
 from drengine.model.runbook import RunClass, Step
+from drengine.model.traits import TRAITS, Trait
 from drengine.runbook.expressions import resolve
 from drengine.runbook.inputs import bind_child_inputs
 
@@ -552,6 +553,8 @@ class _Driver:
             case (
                 StopReason.FAILED | StopReason.REFUSED | StopReason.UNKNOWN | StopReason.INTERRUPTED
             ):
+                if any(not self._parked_for.get(child) for child in self._parked):
+                    body = {**body, TRAITS: [str(Trait.CHILD_STOPPED)]}
                 self._chain.append(RecordType.RUN_STOPPED, body)
             case StopReason.PAUSED | StopReason.CANCELLED:
                 pass  # the signal that caused it is already recorded

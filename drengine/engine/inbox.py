@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from drengine.actions.action import Registry
 from drengine.actions.deliveries import NOTE, check_file, check_note, decode_note
-from drengine.engine.chain import ENGINE, Chain, note_ignored, oversized_signal_note, shorten_quote
+from drengine.engine.chain import Chain, note_ignored, oversized_signal_note, shorten_quote
 from drengine.engine.core.signals import (
     AcceptedSignal,
     IgnoredSignal,
@@ -35,9 +35,10 @@ from drengine.model.findings import Findings, all_hold, block, warn
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED
-from drengine.model.records import RecordType, Signal
+from drengine.model.records import ENGINE, RecordType, Signal
 from drengine.model.run import RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
+from drengine.model.traits import TRAITS, Trait
 from drengine.shell import command
 from drengine.trust.approval import Asked, Terms, asked_to_deliver, asked_to_note, read_standing
 
@@ -118,7 +119,10 @@ def _incoming_signals(env: Environment, chain: Chain, runbook: Runbook) -> Itera
     if gate is not None and not gate.approvers:
         refusal = _check_signal(env, chain.state, runbook, approval).refusal
         why = refusal or "it does not fit the gate"
-        cancel_body = {"reason": f"refused at {step_state.id}: {why}"}
+        cancel_body = {
+            "reason": f"refused at {step_state.id}: {why}",
+            TRAITS: [str(Trait.STANDING_REFUSED)],
+        }
         yield Signal(
             f"{signal_id}-end", chain.run, "cancel", ENGINE, cancel_body, env.clock.now_ms()
         )

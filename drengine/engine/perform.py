@@ -29,11 +29,13 @@ from drengine.engine.core.retry import (
     UNREACHABLE_MS,
     backoff_ms,
     error_body,
+    findings_error,
     findings_hint,
     patience_field,
     poll_delay_ms,
     resume_hint,
     status_after_failed_poll,
+    trait_fields,
 )
 from drengine.engine.send import copy_intent, is_still_cleared, wait_for_copy, why_blocked
 from drengine.errors import (
@@ -81,7 +83,7 @@ async def check_guards(active_run: RunContext, step_id: str) -> None:
         record_step(active_run, RecordType.GUARDS_HELD, step_id, body, exchanges)
     else:
         hint = findings_hint(active_run.chain.run, findings)
-        body["error"] = GuardError(_format_blocking(findings), hint=hint).to_json()
+        body["error"] = findings_error(GuardError(_format_blocking(findings), hint=hint), findings)
         record_step(active_run, RecordType.GUARDS_REFUSED, step_id, body, exchanges)
 
 
@@ -244,6 +246,7 @@ def _operation_error(run: RunId, spec: ActionSpec, status: OperationStatus) -> d
         "service_code": status.error_code,
         "transient": status.error_code in TRANSIENT_CODES,
         **patience_field(status.error_code),
+        **trait_fields((), status.commands),
     }
     if status.patience_ms:
         error |= {"transient": True, "patience_ms": status.patience_ms}
@@ -312,11 +315,12 @@ async def verify(active_run: RunContext, step_id: str) -> None:
         return
 
     problems = _format_blocking(findings) or "it could not be read"
-    body["error"] = StepFailed(
+    failure = StepFailed(
         f"the result is not as expected: {problems}",
         hint=findings_hint(active_run.chain.run, findings),
         code="DR-S003",
-    ).to_json()
+    )
+    body["error"] = findings_error(failure, findings)
     record_step(active_run, RecordType.STEP_FAILED, step_id, body, exchanges)
 
 

@@ -49,6 +49,7 @@ from drengine.engine.core.retry import (
     quiet_until_ms,
     resolve_hint,
     resume_hint,
+    trait_fields,
 )
 from drengine.engine.core.scope import why_not_sending
 from drengine.engine.hosts import (
@@ -64,7 +65,6 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Repeat
 from drengine.model.cloud import Exchange, Operation
 from drengine.model.ids import root_of
-from drengine.model.recorded_text import FOR_SOMEONE_WITH
 from drengine.model.records import RecordType
 from drengine.model.run import WAITS_FOR_COPY, AbsentBy, Effect, StepState, StepStatus
 from drengine.model.runbook import Runbook, Step
@@ -190,7 +190,7 @@ async def _send_once(active_run: RunContext, step_id: str) -> None:
                 kind = RecordType.ANSWER_LOST
                 body = {"why": error.message}
             else:
-                error.hint = _refusal_hint(action, ctx, error)
+                _name_missing_permission(action, ctx, error)
                 kind = RecordType.ANSWER_REFUSED
                 body = {"error": failure_body(active_run, step_id, error)}
         else:
@@ -344,8 +344,8 @@ def _probe_record(
                 "group": step.group,
                 "why": why,
             }
-        case Undecidable(why, advice):
-            return _undecidable_record(active_run, step, step_state, why, advice)
+        case Undecidable() as undecidable:
+            return _undecidable_record(active_run, step, step_state, undecidable)
 
 
 def _steps_in_group(runbook: Runbook, step: Step) -> list[str]:
@@ -356,7 +356,7 @@ def _steps_in_group(runbook: Runbook, step: Step) -> list[str]:
 
 
 def _undecidable_record(
-    active_run: RunContext, step: Step, step_state: StepState, why: str, advice: str
+    active_run: RunContext, step: Step, step_state: StepState, undecidable: Undecidable
 ) -> tuple[RecordType, dict[str, Any]]:
     """Return the record that leaves a step to a person, because a probe can't decide it.
 
@@ -364,6 +364,7 @@ def _undecidable_record(
     command for doing the step manually.
     """
     run = active_run.chain.run
+    why, advice = undecidable.why, undecidable.advice
     # What the last request was based on may no longer hold, so people aren't told to repeat it.
     ctx = replace(active_run.step_context(step.id), before={})
     manual = active_run.env.registry.actions[step.action].manual(ctx)
@@ -372,7 +373,8 @@ def _undecidable_record(
         unknown = UnknownOutcome(why, hint=hint)
         return RecordType.OUTCOME_UNKNOWN, {"error": {**unknown.to_json(), "manual": manual}}
     refusal = GuardError(why, hint=resume_hint(run, advice), code="DR-G002")
-    return RecordType.PROBE_UNDECIDABLE, {"error": {**refusal.to_json(), "manual": manual}}
+    error = {**refusal.to_json(), **trait_fields(undecidable.traits), "manual": manual}
+    return RecordType.PROBE_UNDECIDABLE, {"error": error}
 
 
 def _record_failed_probe(
@@ -499,25 +501,27 @@ def _may_have_taken_effect(exchange: Exchange) -> bool:
     return not is_refused
 
 
-def _refusal_hint(action: Action, ctx: StepContext, error: DrError) -> str:
-    """Return the hint for a refused request, with the missing permission if that is the cause.
+def _name_missing_permission(action: Action, ctx: StepContext, error: DrError) -> None:
+    """Add the missing permission to the hint of a refused request, if that is the cause.
 
     The hint offers only this step's command, so people can't get ahead of the runbook's order.
     """
-    if not isinstance(error, AzureError):
-        return error.hint
-    match = _MISSING_PERMISSION.search(error.message)
+    match = _MISSING_PERMISSION.search(error.message) if isinstance(error, AzureError) else None
     if match is None:
-        return error.hint
+        return
     permission = match[1]
     if permission.endswith("/read"):
-        return error.hint  # no one else can read in the run's place
+        return  # no one else can read in the run's place
     if role := role_allowing(permission):
         permission = f"{permission} (role {role})"
     lines = [f"The operator lacks the permission {permission}.", error.hint]
     if action.spec.may_be_delegated:
-        lines.append(str(recorded_command(action.manual(ctx), f"{FOR_SOMEONE_WITH} {permission}")))
-    return "\n".join(filter(None, lines))
+        why = f"for someone who has the permission {permission}"
+        delegated = str(recorded_command(action.manual(ctx), why)).splitlines()
+        lines += delegated
+        # Some steps are done manually in the portal, or with a file that must be written first.
+        error.commands += tuple(line for line in delegated if line.startswith("az "))
+    error.hint = "\n".join(filter(None, lines))
 
 
 # The journal copy (`--copy-to`)

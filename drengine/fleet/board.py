@@ -12,6 +12,7 @@ from drengine.app.status.summary import RunSummary
 from drengine.app.status.unreached import Unreached, unreached_notifications
 from drengine.fleet.campaign_report import campaign_state
 from drengine.fleet.campaign_tables import current_drills
+from drengine.journal.locks import owner_name
 from drengine.model.ids import RunId
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ class Board:
         """
         fleet_run = self.submitted.get(run.run)
         if run.owner:  # show the owner without the start time and boot id of its process
-            return replace(run, owner=run.owner.partition(" (host ")[0])
+            return replace(run, owner=owner_name(run.owner))
         if run.run in self.holds:
             return replace(run, symbol="✗", word="held", colour="red")
         if fleet_run is None or run.is_over:

@@ -27,7 +27,6 @@ from drengine.azure.pace import BUCKET, PER_SECOND, Budget, sharing
 from drengine.azure.ports import AuthKind
 from drengine.clock import SystemClock
 from drengine.engine.cancel import cancel
-from drengine.engine.chain import ENGINE
 from drengine.engine.core.commands import StopReason
 from drengine.engine.environment import Turn
 from drengine.errors import DrError, InputError, Locked, StoreFailed
@@ -38,6 +37,7 @@ from drengine.fleet.submit_plans import submit_plan
 from drengine.journal.postgres_database import PostgresDatabase
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
+from drengine.model.records import ENGINE
 from drengine.model.runbook import RunClass
 
 IDLE_MS: Final = 10_000

@@ -29,6 +29,8 @@ _TRIES: Final = 4
 _BETWEEN_TRIES_SECONDS: Final = 0.02
 _LONG_TRIES: Final = 1_500
 
+_BEFORE_HOST: Final = " (host "
+
 
 @dataclass(frozen=True, slots=True)
 class Owner:
@@ -53,7 +55,12 @@ class Owner:
         started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(self.started_ms / 1000))
         since = f", started {started}" if self.started_ms else ""
         boot = f", boot {self.boot_id[:8]}" if self.boot_id else ""
-        return f"{self.name} (host {self.host}, process {self.pid}{since}{boot})"
+        return f"{self.name}{_BEFORE_HOST}{self.host}, process {self.pid}{since}{boot})"
+
+
+def owner_name(owner: str) -> str:
+    """Return the name in the text form of an `Owner`, which is all that a store keeps of it."""
+    return owner.partition(_BEFORE_HOST)[0]
 
 
 def this_process(name: str) -> Owner:

@@ -88,6 +88,7 @@ class OperationStatus(Fact):
         retry_after_ms: the response's `Retry-After`; None if it had none.
         hint: what to do about a failure, if the action knows more than the error code says.
         patience_ms: how long to retry a failure that the action knows to be temporary.
+        commands: those in `hint` that remove the cause.
     """
 
     state: OperationState
@@ -97,6 +98,7 @@ class OperationStatus(Fact):
     retry_after_ms: int | None = None
     hint: str = ""
     patience_ms: int = 0
+    commands: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

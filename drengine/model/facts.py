@@ -18,6 +18,7 @@ from drengine.model.incident import NoteFacts, TimeFacts
 from drengine.model.listeners import LostListener
 from drengine.model.outcome import Holds, LossFacts, ProtectionFacts, Reached, UsersFacts, Verdict
 from drengine.model.tasks import ManualTask
+from drengine.model.traits import Trait
 
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 
@@ -81,13 +82,19 @@ class RequestFacts:
 
 @dataclass(frozen=True, slots=True)
 class FindingFacts:
-    """One finding as the journal has it; `stage` is before, after, gate or delivery."""
+    """One finding as the journal has it; `stage` is before, after, gate or delivery.
+
+    Attributes:
+        unchecked_output: what a command wrote, if no check confirmed that it worked.
+    """
 
     stage: str
     rule: str
     severity: str
     message: str
     advice: str
+    traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
+    unchecked_output: str = field(default="", metadata={"stored": False})
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,6 +299,8 @@ class DeviationFacts:
     Attributes:
         resolution: how it was resolved; empty if it was not.
         level: its severity: `high`, `medium` or `low`.
+        message: of a warning or a cancel, `text` without the rule's id or the actor.
+        is_routine: it is recorded like a deviation, but a reader learns nothing from it.
     """
 
     kind: str
@@ -303,6 +312,9 @@ class DeviationFacts:
     text: str
     resolution: str
     level: str = ""
+    message: str = field(default="", metadata={"stored": False})
+    traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
+    is_routine: bool = field(default=False, metadata={"stored": False})
 
 
 @dataclass(frozen=True, slots=True)

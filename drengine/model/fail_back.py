@@ -20,7 +20,6 @@ from drengine.text import one_line
 ROLE_MISMATCH: Final = "CloudLifterFogInaccessibleDbRoleMismatch"
 
 SET_PRIMARY: Final = "az sql instance-failover-group set-primary"
-"""Advice and hints that begin with this are listed among a run's next commands."""
 
 
 class FailBack(Enum):

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.marks import marks_in
+from drengine.model.traits import COMMANDS, TRAITS, Trait
 
 
 class Severity(StrEnum):
@@ -39,6 +40,7 @@ class Finding:
         facts: the values that it is based on, for the evidence; keep them small.
         refusal: how likely Azure is to refuse a step for this cause. It is only used to forecast
             a loss: it isn't recorded, and never stops a step.
+        needs_new_plan: only a plan with other inputs can pass this check. It isn't recorded.
     """
 
     rule: str
@@ -47,6 +49,17 @@ class Finding:
     advice: str = ""
     facts: JsonObject | None = None
     refusal: Refusal | None = field(default=None, compare=False)
+    needs_new_plan: bool = field(default=False, compare=False)
+
+    def with_traits(self, *traits: Trait, commands: Sequence[str] = ()) -> Finding:
+        """Return a copy whose facts have these traits, and the commands that remove its cause.
+
+        Without any, the copy records that it has none, so its sentences are never searched.
+        """
+        facts = {**(self.facts or {}), TRAITS: [str(trait) for trait in traits]}
+        if commands:
+            facts[COMMANDS] = list(commands)
+        return replace(self, facts=facts)
 
     def refusing(self, refusal: Refusal = Refusal.CERTAIN) -> Finding:
         """Return a copy of this warning that says Azure would or might refuse a step for its cause.
@@ -59,6 +72,12 @@ class Finding:
     def holds(self) -> bool:
         """Whether a step may continue despite this finding."""
         return self.severity is not Severity.BLOCK
+
+    @property
+    def traits(self) -> tuple[Trait, ...]:
+        """The traits that `with_traits` gave it."""
+        names = (self.facts or {}).get(TRAITS)
+        return tuple(trait for trait in Trait if isinstance(names, list) and trait in names)
 
     @property
     def is_reminder(self) -> bool:
@@ -148,6 +167,11 @@ def reminder(rule: str, message: str, advice: str) -> Finding:
 def block(rule: str, message: str, advice: str = "", **facts: object) -> Finding:
     """Return a finding that blocks the step."""
     return Finding(rule, Severity.BLOCK, message, advice, facts or None)
+
+
+def block_plan(rule: str, message: str, advice: str, **facts: object) -> Finding:
+    """Return a finding that blocks the step until a new plan is made, as `advice` explains."""
+    return replace(block(rule, message, advice, **facts), needs_new_plan=True)
 
 
 def all_hold(findings: Findings) -> bool:

@@ -42,6 +42,9 @@ LONG_BYTES: Final = 32 * 1024
 _SHOWN_BYTES: Final = 4 * 1024
 _EXCERPT_MEMBERS: Final = {"first", "more", "rows", "sha256"}
 
+ENGINE: Final = "engine"
+"""The actor of the records that no person has caused."""
+
 
 class RecordType(StrEnum):
     """Every type of record that a journal may hold."""

@@ -15,7 +15,16 @@ from drengine.model.fail_back import (
     fail_back_command,
     set_primary_command,
 )
-from drengine.model.findings import BRIEF, Finding, Findings, block, format_names, ok, warn
+from drengine.model.findings import (
+    BRIEF,
+    Finding,
+    Findings,
+    block,
+    block_plan,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.ids import region_key
 from drengine.model.shapes.follow_up_facts import GroupToReseed
 from drengine.model.shapes.region_facts import GroupFailover, LostWithRegion
@@ -93,7 +102,7 @@ def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
     responds, why = facts["hsm-answer"]["answers"], facts["hsm-answer"]["why"]
     if region not in lost["hsm_regions"] and not lost["instances"]:
         text = f"neither {name} nor an instance that uses its keys is in {region}"
-        return (block(rule, text, "Correct the input region, and plan again."),)
+        return (block_plan(rule, text, "Correct the input region, and plan again."),)
 
     if rebuilds:
         if other_regions or responds:
@@ -256,7 +265,12 @@ def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
         f"it is not known whether {names} had a forced failover: {groups[0].unread}",
         "Ask the database owner. After a forced failover, the former primary may have writes that"
         " the new one lacks.",
-    )
+    ).with_traits()
+
+
+def _advise_fail_back(text: str, fail_back: str) -> Finding:
+    """Return a warning whose advice is a command, which is also among the run's next commands."""
+    return warn(_EARLIER_FAILOVER, text, fail_back).with_traits(commands=[fail_back])
 
 
 def _warn_of_failover(group: GroupHistory) -> Finding:
@@ -277,12 +291,12 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
                 f"Don't drop the databases of {old_primary}: they may have writes that"
                 f" {new_primary} lacks."
             )
-            return warn(_EARLIER_FAILOVER, event, advice)
+            return warn(_EARLIER_FAILOVER, event, advice).with_traits()
         case FailBack.IMPOSSIBLE:
             advice = (
                 f"Don't fail back: {old_primary} is written off, with what it had not replicated."
             )
-            return warn(_EARLIER_FAILOVER, roles_changed, advice)
+            return warn(_EARLIER_FAILOVER, roles_changed, advice).with_traits()
         case FailBack.WOULD_LOSE_WRITES:
             advice = (
                 f"Don't force it back: that would lose what was written to {new_primary} since."
@@ -295,19 +309,19 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
             if group.location:
                 advice += " To restore the roles after the recovery, when the group is in sync:"
                 advice += f" {set_primary_command(*target)}"
-            return warn(_EARLIER_FAILOVER, roles_changed, advice)
+            return warn(_EARLIER_FAILOVER, roles_changed, advice).with_traits()
         # The plan lacks the old primary, so its region, which the command needs, is unknown.
         case _ if not group.fail_back_location:
             advice = (
                 f"It may have to be failed back, but {old_primary} can't be read. Ask its owner."
             )
-            return warn(_EARLIER_FAILOVER, roles_changed, advice)
+            return warn(_EARLIER_FAILOVER, roles_changed, advice).with_traits()
         case FailBack.NOW:
             text = (
                 f"{roles_changed}. The databases became inaccessible while {old_primary} was the"
                 " primary, and Azure restores them only in those roles. Fail back now"
             )
-            return warn(_EARLIER_FAILOVER, text, fail_back_command(*target, is_certain=True))
+            return _advise_fail_back(text, fail_back_command(*target, is_certain=True))
         case FailBack.ORDER_UNKNOWN:
             text = (
                 f"{roles_changed}. The primary must be the instance that was the primary when the"
@@ -316,7 +330,7 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
                 " can be 30 minutes late, doesn't prove the order. If you don't know it, approve"
                 " without a failback: the run stops if Azure refuses"
             )
-            return warn(_EARLIER_FAILOVER, text, fail_back_command(*target, is_certain=False))
+            return _advise_fail_back(text, fail_back_command(*target, is_certain=False))
 
 
 def _describe_failover(group: GroupHistory) -> str:

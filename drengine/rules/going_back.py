@@ -16,6 +16,7 @@ from drengine.model.findings import (
     Finding,
     Findings,
     block,
+    block_plan,
     format_count,
     format_names,
     ok,
@@ -48,7 +49,9 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
     if name.lower() == hsm["source"].lower():
         text = f"{name} is both the HSM that is used now and the one to return to"
         return (
-            block(rule, text, "Plan again: source_hsm is used now, target_hsm is returned to."),
+            block_plan(
+                rule, text, "Plan again: source_hsm is used now, target_hsm is returned to."
+            ),
         )
     if deleted := hsm["soft_deleted"]:
         text = (
@@ -63,10 +66,10 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block(rule, text, advice),)
     if why := hsm.get("unknown"):
         text = f"whether {name} exists or is soft-deleted is not known: {why}"
-        return (block(rule, text, "Plan again once it can be read, or name a new HSM."),)
+        return (block_plan(rule, text, "Plan again once it can be read, or name a new HSM."),)
     if hsm["planned"] and not hsm["alive"]:
         text = f"{name} lived when the plan was made, and is gone"
-        return (block(rule, text, "Plan again: a new HSM is then created."),)
+        return (block_plan(rule, text, "Plan again: a new HSM is then created."),)
     if problems := hsm["problems"]:
         advice = "Nothing was changed there. Check that it is the right HSM, then plan again."
         return (block(rule, f"{name} can't be returned to: {'; '.join(problems)}", advice),)

@@ -15,12 +15,22 @@ from drengine.model.backup_folders import (
 )
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, Refusal, block, format_count, ok, warn
+from drengine.model.findings import (
+    Finding,
+    Findings,
+    Refusal,
+    block,
+    block_plan,
+    format_count,
+    ok,
+    warn,
+)
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
 from drengine.model.lineage import SHARED_KEY, empty_backup_warning, is_restorable, lineage_of
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
+from drengine.model.traits import Trait
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command, subscription_option
 
@@ -164,14 +174,15 @@ def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
             " --input inventory=inventory.json",
             source["name"],
         )
-        return (block(rule, f"{source['name']} {state}", advice),)
-    if source["exists"]:
-        state = f"is {source['activation']}"
     else:
-        # Azure filters lists by permission, so an HSM that is in no list may still exist.
-        state = "was not found: it was purged, or this identity lacks the role Reader on it"
-    advice += "If it is permanently lost: drengine explain mhsm-full-recovery"
-    return (block(rule, f"{source['name']} {state}", advice),)
+        if source["exists"]:
+            state = f"is {source['activation']}"
+        else:
+            # Azure filters lists by permission, so an HSM that is in no list may still exist.
+            state = "was not found: it was purged, or this identity lacks the role Reader on it"
+        advice += "If it is permanently lost: drengine explain mhsm-full-recovery"
+    finding = block(rule, f"{source['name']} {state}", advice)
+    return (finding.with_traits(Trait.NEEDS_STATE_DIRECTORY),)
 
 
 def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -272,9 +283,9 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not is_restorable(source, str(listing["folder"]), lineage_of(planned)):
         text = f"folder {listing['folder']} is not a backup of {source}, whose folders are named"
         text += f" {folder_form(source)}"
-        return (block("H04", text, "Plan again with the right folder."),)
+        return (block_plan("H04", text, "Plan again with the right folder."),)
     if not listing.get(UNLISTED) and not listing["blobs"]:
-        return (block("H04", f"folder {listing['folder']} is empty or gone", "Plan again."),)
+        return (block_plan("H04", f"folder {listing['folder']} is empty or gone", "Plan again."),)
     if _was_listed_twice(listing, planned) and listing["digest"] != planned["digest"]:
         text = (
             f"folder {listing['folder']} is not what it was when the plan was made"

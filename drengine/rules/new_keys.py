@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from drengine.model.canonical import JsonObject
-from drengine.model.findings import Findings, block, ok, warn
+from drengine.model.findings import Findings, block_plan, ok, warn
 from drengine.model.key_properties import KeyReplacement, find_changes, is_unfit_for
 from drengine.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 
@@ -40,7 +40,7 @@ def new_version_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "Plan again with --input versions=all, so that the run creates its own."
         if any(is_unfit_for(new, old) for old in replacement["old"]):
             text = f"{new['name']} lacks the type or the operations that its consumers need"
-            findings.append(block(rule, text, advice))
+            findings.append(block_plan(rule, text, advice))
         else:
             text = (
                 f"the run uses the version {new['name']}, which it did not create: whoever"

@@ -15,6 +15,7 @@ from drengine.model.findings import (
     Findings,
     Refusal,
     block,
+    block_plan,
     format_count,
     format_names,
     ok,
@@ -202,7 +203,7 @@ def settings_are_accepted(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings = [*_policy_findings(facts["policies"], ctx), *_tag_findings(facts["policies"])]
     if isinstance(days, int) and days not in _RETENTION_DAYS:
         text = f"soft_delete_days is {days}, and the service takes 7 to 90"
-        findings.append(block(rule, text, "Plan again with another number."))
+        findings.append(block_plan(rule, text, "Plan again with another number."))
     for admin in ctx.inputs.get("admins") or ():
         if not GUID.fullmatch(str(admin)):
             text = f"{admin!r} in admins is not an object id"
@@ -288,7 +289,7 @@ def _exemption_command(ctx: RuleContext, assignment: str) -> str:
 def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
     """Block on each invalid tag in the input `tags`; warn of source tags that are left out."""
     for problem in policies.get("refused_tags") or ():
-        yield block("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
+        yield block_plan("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
     if left_out := policies.get("left_out_tags"):
         text = f"the new HSM doesn't get these tags of the source: {format_names(left_out)}"
         yield warn("new-hsm", text, "The tags in the input tags are set first.")
@@ -301,10 +302,10 @@ def _address_findings(ctx: RuleContext) -> Iterator[Finding]:
         try:
             firewall_range(str(address))
         except ValueError as error:
-            yield block("new-hsm", f"operator_addresses: {error}", PUBLIC_ADDRESSES)
+            yield block_plan("new-hsm", f"operator_addresses: {error}", PUBLIC_ADDRESSES)
     if len(addresses) > _MAX_ADDRESSES:
         text = f"operator_addresses has {len(addresses)} entries, and the firewall takes 10"
-        yield block("new-hsm", text, "Plan again with ranges, as in 203.0.113.0/28.")
+        yield block_plan("new-hsm", text, "Plan again with ranges, as in 203.0.113.0/28.")
 
 
 def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:

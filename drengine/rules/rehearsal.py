@@ -8,7 +8,7 @@ from typing import Final
 from drengine.model.addresses import hsm_name
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Findings, block, format_names, ok, warn
+from drengine.model.findings import Findings, block, block_plan, format_names, ok, warn
 from drengine.model.known_inputs import as_names
 from drengine.model.shapes.hsm_facts import SourceHsm
 from drengine.rules.contract import DOCS, SAFETY, Rule, RuleContext, rule_of
@@ -123,10 +123,10 @@ def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
     protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
     rule = "practice-names"
     if names[0] == names[1]:
-        return (block(rule, f"both HSMs are called {names[0]}", "Plan again with two names."),)
+        return (block_plan(rule, f"both HSMs are called {names[0]}", "Plan again with two names."),)
     if clashes := [name for name in names if name in protected]:
         text = f"{clashes[0]} is a protected name"
-        return (block(rule, text, "Plan again with names that are not in use."),)
+        return (block_plan(rule, text, "Plan again with names that are not in use."),)
     return (ok(rule, f"{names[0]} and {names[1]} are not among the protected names"),)
 
 

@@ -20,6 +20,7 @@ from drengine.model.findings import (
 from drengine.model.known_inputs import given_object
 from drengine.model.stopped import is_stopped, start_command
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.model.traits import Trait
 from drengine.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.shell import command
 
@@ -221,12 +222,13 @@ def auto_heal(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"whether databases of {format_names(unchecked)} are inaccessible could not be read"
         advice = "If they are, their auto-heal window has already begun."
         warnings = [finding for finding in findings if finding.severity is not Severity.OK]
-        findings = (*warnings, warn("T02", text, advice))
+        findings = (*warnings, warn("T02", text, advice).with_traits())
     if past_window := facts["key-losses"].get("past_window"):
         text = (
             f"also inaccessible, and already past the auto-heal window: {format_names(past_window)}"
         )
-        findings = (*findings, warn("T02", text, "These databases must be revalidated."))
+        warning = warn("T02", text, "These databases must be revalidated.")
+        findings = (*findings, warning.with_traits(Trait.PAST_AUTO_HEAL))
     return findings
 
 
@@ -272,7 +274,7 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         if cached := set(losses["cached"]) - _switched_instances(ctx):
             count = format_count(len(cached), "instance has", "instances have")
             text = f"{count} only a cached key of the lost HSM"
-            return (warn("T02", text, KEEP_CACHED_KEY),)
+            return (_warn_in_window(text),)
         subject = "no database that could be read" if losses.get("unchecked") else "no database"
         return (ok("T02", f"{subject} is inaccessible"),)
     text = f"{format_count(len(inaccessible), 'database is', 'databases are')} inaccessible"
@@ -292,7 +294,7 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     start_ms = window_start_ms(logged_ms, incident_ms, is_partly_logged=is_partly_logged)
     if not isinstance(window_ms, int) or start_ms is None:
-        return (warn("T02", text, KEEP_CACHED_KEY, **evidence),)
+        return (_warn_in_window(text, **evidence),)
     end_ms = start_ms + window_ms
     if not losses["first"]:
         why = losses["unread"] or "a database's entry comes 15 to 30 minutes late"
@@ -303,14 +305,20 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         if is_partly_logged:
             is_from_log = start_ms == logged_ms
             text += " at the latest" if is_from_log else ", counted from the incident"
-        return (warn("T02", text, KEEP_CACHED_KEY, **evidence),)
+        return (_warn_in_window(text, **evidence),)
     advice = (
         "The databases must now be revalidated. Check and rebuild where needed: failover"
         f" group settings, point-in-time restore history, database tags. {KEEP_CACHED_KEY}"
     )
     first_names = inaccessible[:_MAX_NAMES]  # thousands would not fit into a record
     text += ", past the auto-heal window"
-    return (warn("T02", text, advice, databases=first_names, **evidence),)
+    warning = warn("T02", text, advice, databases=first_names, **evidence)
+    return (warning.with_traits(Trait.COUNTS_INACCESSIBLE, Trait.PAST_AUTO_HEAL),)
+
+
+def _warn_in_window(text: str, **evidence: object) -> Finding:
+    """Return the warning about databases without their key that may still auto-heal."""
+    return warn("T02", text, KEEP_CACHED_KEY, **evidence).with_traits(Trait.COUNTS_INACCESSIBLE)
 
 
 def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:

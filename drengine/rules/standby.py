@@ -6,7 +6,16 @@ from typing import Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
+from drengine.model.findings import (
+    Finding,
+    Findings,
+    block,
+    block_plan,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 from drengine.model.known_inputs import as_names
 from drengine.model.standby import StandbyState
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of
@@ -33,11 +42,11 @@ def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
     standby_region = place["location"]
     if loss not in _LOSSES:
         text = f"against is {ctx.inputs['against']!r}: it says which loss the standby is for"
-        return (block(rule, text, "Plan again with --input against=region or against=hsm"),)
+        return (block_plan(rule, text, "Plan again with --input against=region or against=hsm"),)
     if source_region == standby_region:
         text = f"{source} and its standby are both in {standby_region}, and are lost with it"
         if loss == _REGION:
-            return (block(rule, text, "Plan again with another location."),)
+            return (block_plan(rule, text, "Plan again with another location."),)
         return (warn(rule, text, "Everything can switch to it after any other loss."),)
     text = (
         f"the standby is in {standby_region}, {source} in"
@@ -67,13 +76,15 @@ def refresh_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     rebuild = "A refresh would replace the keys that they use. Build a new standby."
     if group := standby["other_group"]:
         text = f"{name} is in the resource group {group}, not in {ctx.inputs['resource_group']}"
-        return (block(rule, text, f"Correct the inputs: resource_group: {group}"),)
+        return (block_plan(rule, text, f"Correct the inputs: resource_group: {group}"),)
     if not standby["exists"]:
-        return (block(rule, f"{name} does not exist", "Correct the names."),)
+        return (block_plan(rule, f"{name} does not exist", "Correct the names."),)
     if standby["standby_of"].lower() != source.lower():
         owner = standby["standby_of"]
         actual = f"the standby of {owner}" if owner else "no standby"
-        return (block(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),)
+        return (
+            block_plan(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),
+        )
     if users := standby["users"]:
         return (block(rule, f"{name} is in use by {format_names(users)}", rebuild),)
     if standby["state"] != StandbyState.READY:
@@ -136,7 +147,7 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
         return (block(rule, text, "Correct standby_hsm or resource_group."),)
     if standby["standby_of"].lower() != source.lower():
-        return (block(rule, f"{name} is not the standby of {source}", "Correct the names."),)
+        return (block_plan(rule, f"{name} is not the standby of {source}", "Correct the names."),)
     instead = "Name a newer backup, or take over with the keys that it has: mhsm-standby-takeover."
     if backup_at < standby["refreshed_at"]:
         text = (
@@ -192,11 +203,13 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     name, source = standby["name"], standby["source"]
     if not standby["exists"]:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
-        return (block(rule, text, f"Correct the names. {_rebuild_advice(source)}"),)
+        return (block_plan(rule, text, f"Correct the names. {_rebuild_advice(source)}"),)
     if standby["standby_of"].lower() != source.lower() and not standby.get("of_predecessor"):
         owner = standby["standby_of"]
         actual = f"the standby of {owner}" if owner else "no standby"
-        return (block(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),)
+        return (
+            block_plan(rule, f"{name} is {actual}, not that of {source}", "Correct the names."),
+        )
     if standby["activation"] != "Active":
         text = f"{name} is {standby['activation']}: it never had a key"
         return (block(rule, text, _rebuild_advice(source)),)
@@ -310,7 +323,7 @@ def standby_attachable(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"a consumer of {name} may be hidden, and the approval doesn't cover that:"
             f" {format_names(gaps)}"
         )
-        return (block(rule, text, "Plan again: the gate then lists it."),)
+        return (block_plan(rule, text, "Plan again: the gate then lists it."),)
     text = (
         f"no consumer of {name} was found, and {comparison['serving']} has each of its key versions"
     )

@@ -21,11 +21,10 @@ from drengine.app.status.planned import planned_steps, poll_limits
 from drengine.app.status.result import RunResult, verdict_of
 from drengine.app.status.unreached import unreached_lines, unreached_notifications
 from drengine.app.status.view import RunFollower
-from drengine.engine.chain import ENGINE
 from drengine.evidence.report.render import render_part
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
-from drengine.model.records import Record, RecordType
+from drengine.model.records import ENGINE, Record, RecordType
 from drengine.web import parts
 from drengine.web.run_page import PageContext, PageHeader, PageParts, PhaseGroup, build_page_parts
 

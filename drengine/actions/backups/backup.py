@@ -61,7 +61,7 @@ from drengine.model.catalogue import (
     RequestKind,
 )
 from drengine.model.cloud import HsmResource, Operation, OperationStatus
-from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.model.findings import Finding, block, block_plan, format_count, format_names, ok, warn
 from drengine.model.lineage import is_restorable, lineage_of
 from drengine.model.run import NOT_NEEDED
 from drengine.model.times import MINUTE_MS, utc_seconds
@@ -479,7 +479,7 @@ def _judge_without_inventory(keys: int) -> Finding:
         text = f"{count} listed; without an inventory, missing keys can't be detected"
         return ok("restored-keys", text)
     text = "the HSM holds no key after the restore: the backup seems to be of an empty HSM"
-    return block("restored-keys", text, "Plan again with an older backup.")
+    return block_plan("restored-keys", text, "Plan again with an older backup.")
 
 
 class CheckRestore(OfOneHsm):

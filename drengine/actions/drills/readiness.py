@@ -586,10 +586,11 @@ def _sas_expiry(ctx: StepContext) -> Iterator[_Expiry]:
 
 def _input_expiries(ctx: StepContext) -> Iterator[_Expiry]:
     """Yield the dates in the input `expires`, which can't be read from Azure."""
+    place = "drengine.yaml, under check.expires" if ctx.signed.id else "the input expires"
     for entry in ctx.inputs["expires"]:
         name, end_ms = _parse_expiry(str(entry))
         if end_ms is not None:
-            yield _Expiry(name, end_ms, "Renew it, then enter its new date in the input expires.")
+            yield _Expiry(name, end_ms, f"Renew it, then enter its new date in {place}.")
 
 
 def invalid_date_findings(ctx: StepContext) -> Iterator[Finding]:

@@ -243,8 +243,9 @@ class Reevaluate(Action):
             return await start_revalidation(ctx, instance, copies=bool(ctx.before.get("copies")))
         except AzureError as error:
             if not error.transient:
-                _, hint = await _explain_failure(ctx, error.service_code)
-                error.hint = hint or error.hint
+                explanation = await _explain_failure(ctx, error.service_code)
+                error.hint = explanation.hint or error.hint
+                error.commands = explanation.commands
             raise
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
@@ -257,8 +258,11 @@ class Reevaluate(Action):
             return status
         if ctx.before.get("copies"):
             return replace(status, state=OperationState.SUCCEEDED)
-        cause, hint = await _explain_failure(ctx, status.error_code)
-        return replace(status, detail=cause + status.detail, hint=hint)
+        explanation = await _explain_failure(ctx, status.error_code)
+        detail = status.detail
+        if explanation.cause:
+            detail = f"{explanation.cause}. Azure says: {detail}"
+        return replace(status, detail=detail, hint=explanation.hint, commands=explanation.commands)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Pass when every database that must come online is accessible.
@@ -337,20 +341,21 @@ async def _report_with_losses(ctx: StepContext, finding: Finding) -> Verified:
     return Verified(findings, outputs, {LOSSES: losses} if losses else {})
 
 
-async def _explain_failure(ctx: StepContext, code: str) -> tuple[str, str]:
-    """Return the likely cause of a failed revalidation, and a hint on what to do.
+async def _explain_failure(ctx: StepContext, code: str) -> _Explanation:
+    """Return the likely cause of a failed revalidation, and what to do; each may be empty.
 
-    The cause is a prefix for Azure's message: a key version or role that the HSM lacks. The hint
-    has its remedy, and the command to fail back if a failover may be to blame. Either is empty if
-    nothing is known. `code` is Azure's error code.
+    The cause is a key version or role that the HSM lacks. The commands include the one to fail back
+    if a failover may be to blame. `code` is Azure's error code.
     """
     instance = _chosen_instance(ctx)
     if not instance:
-        return "", ""
+        return _Explanation()
     fail_back = await fail_back_hint(ctx, ctx.values["group"], instance, code)
-    if missing := await _find_missing_access(ctx, instance):
-        return f"{missing.cause}. Azure says: ", f"{missing.hint}\n{fail_back}".strip()
-    return "", fail_back or await _advise_if_switched(ctx, instance, code)
+    missing = await _find_missing_access(ctx, instance)
+    if fail_back:
+        explanation = missing or _Explanation()
+        return replace(explanation, commands=(*explanation.commands, fail_back))
+    return missing or _Explanation(advice=await _advise_if_switched(ctx, instance, code))
 
 
 async def _advise_if_switched(ctx: StepContext, instance: str, code: str) -> str:
@@ -457,7 +462,7 @@ def _warn_of_lost_group(listener: LostListener) -> Finding:
     )
     if listener.use_host:
         text += f". Applications must connect to {listener.use_host}"
-    return warn("T02", text, "The runbook mhsm-protect-again creates it again.")
+    return warn("T02", text, "The runbook mhsm-protect-again creates it again.").with_traits()
 
 
 async def _members_with_inaccessible_databases(ctx: StepContext) -> list[str]:
@@ -467,14 +472,20 @@ async def _members_with_inaccessible_databases(ctx: StepContext) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class _MissingAccess:
-    """Why an instance can't use its key, and the lines that say what to do about it."""
+class _Explanation:
+    """Why an instance can't use its key, and what to do about it."""
 
-    cause: str
-    hint: str
+    cause: str = ""
+    advice: str = ""
+    commands: tuple[str, ...] = ()
+
+    @property
+    def hint(self) -> str:
+        """The advice and the commands, each on its own line."""
+        return "\n".join(filter(None, (self.advice, *self.commands)))
 
 
-async def _find_missing_access(ctx: StepContext, instance: str) -> _MissingAccess | None:
+async def _find_missing_access(ctx: StepContext, instance: str) -> _Explanation | None:
     """Return the key version or role that an instance lacks; None if no such lack is found.
 
     A restore returns keys and role assignments to their state at the backup. An instance that was
@@ -495,7 +506,7 @@ async def _find_missing_access(ctx: StepContext, instance: str) -> _MissingAcces
 
 async def _find_missing_version(
     ctx: StepContext, hsm: NamedHsm, key_uri: str
-) -> _MissingAccess | None:
+) -> _Explanation | None:
     """Return the cause and remedy if the HSM lacks the key version in `key_uri`.
 
     The result is None if the version exists, even if it is disabled or expired. It is also None if
@@ -515,12 +526,12 @@ async def _find_missing_version(
         f"the databases of {names} need the key version {key}/{version}, which {hsm.name} doesn't"
         " have. Unless another backup has that version, they are permanently lost"
     )
-    return _MissingAccess(cause, keys.remedy(key_uri))
+    return _Explanation(cause, keys.remedy(key_uri))
 
 
 async def _find_missing_role(
     ctx: StepContext, hsm: NamedHsm, instance: str, key_uri: str
-) -> _MissingAccess | None:
+) -> _Explanation | None:
     """Return the cause and the granting commands if an instance has no role for its key.
 
     The result is None if its identity has a role, directly or through an Entra group. It is also
@@ -544,7 +555,7 @@ async def _find_missing_role(
     cause = f"the identity of {name} has no role assignment for the key {key} on {hsm.name}"
     why = f"if {name} may use this key; the role can take ten minutes to apply"
     grants = [f"{grant_command(hsm.name, principal, scope)}   # {why}" for scope in scopes]
-    return _MissingAccess(cause, "\n".join(grants))
+    return _Explanation(cause, commands=tuple(grants))
 
 
 REEVALUATE = Reevaluate(

@@ -22,6 +22,7 @@ from drengine.model.findings import block, format_count, format_names, ok
 from drengine.model.gather import AT_ONCE, send_each
 from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
 from drengine.model.known_inputs import given_object
+from drengine.model.traits import Trait
 from drengine.rules.key_access import AccessCause, Fix, causes_of
 from drengine.shell import command
 
@@ -76,7 +77,7 @@ class RestoreAccess(Action):
             raise Waiting(
                 f"the run waits for people: {causes[0].text}; {causes[0].how}",
                 hint=command("Then: drengine resume {}", ctx.root),
-            )
+            ).with_traits(Trait.PLANNED_WAIT)
         # Requests with the same fields are of the same kind.
         same_kind = [
             (cause_id, request)

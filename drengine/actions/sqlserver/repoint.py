@@ -18,6 +18,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.times import instant_ms, utc_seconds
+from drengine.model.traits import Trait
 from drengine.shell import command
 from drengine.text import decode_output
 
@@ -109,7 +110,7 @@ class Repoint(Action):
         if not ctx.marked_evidence:
             server = ctx.values["instance"]["instance"]
             why = f"the run waits for people: run the scripts on {server}"
-            raise Waiting(why, hint=self.manual(ctx))
+            raise Waiting(why, hint=self.manual(ctx)).with_traits(Trait.PLANNED_WAIT)
         outputs = ctx.outputs[ctx.step]
         findings = check_output(ctx.objects.get_object(ctx.marked_evidence), outputs["expects"])
         scripts = {

@@ -17,7 +17,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.model.backup_folders import folder_time_ms
 from drengine.model.catalogue import Needs
-from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.model.findings import Finding, block_plan, format_count, format_names, ok, warn
 from drengine.model.shapes.standby_facts import CatchUp
 from drengine.model.standby import Standby, standby_of
 from drengine.model.times import instant_ms, utc_seconds
@@ -105,14 +105,14 @@ def catch_up_findings(
     before = dict[str, Any](ctx.before)
     advice = "Plan again with an older backup, or take over with the keys that the standby had."
     if not standby_keys:
-        yield block(_RULE, f"{name} has no key: the backup is of an empty HSM", advice)
+        yield block_plan(_RULE, f"{name} has no key: the backup is of an empty HSM", advice)
         return
     if gone := sorted({*before.get("needed", ())} - {*_format_version_ids(standby_keys)}):
         text = (
             f"the backup lacks key versions that are in use, and that {name} had:"
             f" {format_names(gone)}"
         )
-        yield block(_RULE, text, advice)
+        yield block_plan(_RULE, text, advice)
         return
     if lacking:
         text = f"the backup lacks {format_count(len(lacking), 'key version')} of the inventory"

@@ -69,8 +69,7 @@ def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
     If the kit has no custodians at all, a finding about custodians also becomes a blocking one.
     """
     if todo.rule != _CUSTODIANS:
-        advice = todo.advice.replace("the input expires", "drengine.yaml, under check.expires")
-        return replace(todo, advice=advice)
+        return todo
     advice = f"The custodian runs '{_JOIN}'. If they have left: drengine explain custodian-rekey"
     if not kit.content.people.custodians:
         todo = replace(

@@ -26,10 +26,11 @@ from drengine.kit.succession import ProductionHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.ids import RunId
 from drengine.model.incident import DAILY_CHECK
-from drengine.model.recorded_text import needs_state_directory
+from drengine.model.read_traits import traits_of_error
 from drengine.model.run import RunStatus
 from drengine.model.runbook import RunClass
 from drengine.model.times import MINUTE_MS
+from drengine.model.traits import Trait
 
 _RUNBOOK: Final = "mhsm-backup-readiness"
 _CHECK_AGAIN: Final = (
@@ -115,9 +116,11 @@ class CheckJob:
             return check
         *todo, last_todo = check.todo  # the last finding says why the run stopped
         # Advice that needs this run or this state directory is replaced with general advice.
-        advice = (
-            _CHECK_AGAIN if needs_state_directory(last_todo.advice, check.run) else last_todo.advice
+        is_local = check.run in last_todo.advice or any(
+            Trait.NEEDS_STATE_DIRECTORY in traits_of_error(step.error)
+            for step in result.view.root.steps.values()
         )
+        advice = _CHECK_AGAIN if is_local else last_todo.advice
         if result.reasons:
             last_todo = stopped_check("; ".join(result.reasons), advice)
         return replace(check, todo=(*todo, replace(last_todo, advice=advice)))

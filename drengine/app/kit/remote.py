@@ -18,7 +18,7 @@ from drengine.app.kit.storage import Folder, Storage, has_content, is_container
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import DaemonThreads, run_in_loop
-from drengine.errors import AzureError, GuardError, KitUnavailable, NotAuthorized
+from drengine.errors import SIGN_IN, AzureError, GuardError, KitUnavailable, NotAuthorized
 from drengine.model.backup_folders import is_secondary, secondary_url
 from drengine.trust.dsse import MAX_ENVELOPE_BYTES
 
@@ -161,7 +161,7 @@ def _error_hint(url: str, error: AzureError | GuardError, *, knows_hsm: bool) ->
             " firewall must admit this machine. Check your PIM activation and your VPN."
             " If you haven't joined yet, you can without access: drengine join --out FILE"
         )
-    if error.hint == "az login":
+    if error.hint == SIGN_IN:
         return (
             "Sign in to Azure again with 'az login'. If the kit is in another tenant than your"
             " default subscription, run 'az login --tenant TENANT' or 'az account set"

@@ -28,7 +28,7 @@ from drengine.app.status.next_commands import ANSWERS
 from drengine.app.status.recoveries import recovery_of
 from drengine.app.status.view import RunView, read_run
 from drengine.app.status.waits import ceremonies_of, waits_of
-from drengine.engine.chain import ENGINE, append, draft
+from drengine.engine.chain import append, draft
 from drengine.engine.core.scope import confirms_operator
 from drengine.errors import DrError, InputFileError, UsageError
 from drengine.files import replace_file
@@ -46,7 +46,7 @@ from drengine.kit.version import OPERATOR, People, has_end
 from drengine.model.canonical import JsonObject, plain
 from drengine.model.ids import RunId
 from drengine.model.plan import Plan
-from drengine.model.records import RecordType
+from drengine.model.records import ENGINE, RecordType
 from drengine.model.run import StepStatus
 from drengine.text import one_line
 from drengine.trust.signatures import Signer

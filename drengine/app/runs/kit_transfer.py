@@ -32,7 +32,7 @@ from drengine.app.status.run_marks import (
     unsigned_starter,
 )
 from drengine.app.status.view import RunView, read_run
-from drengine.engine.chain import ENGINE, append, draft
+from drengine.engine.chain import append, draft
 from drengine.engine.hosts import NOT_DELIVERED_HERE, lacks_delivery
 from drengine.errors import DrError, KitRefused, StoreFailed
 from drengine.journal.codec import records_of
@@ -41,7 +41,7 @@ from drengine.kit.chain import read_versions
 from drengine.kit.version import OPERATOR
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId, run_file_name
-from drengine.model.records import RecordType
+from drengine.model.records import ENGINE, RecordType
 from drengine.model.run import RunStatus, StepState, StepStatus
 from drengine.shell import command
 

@@ -12,12 +12,13 @@ from drengine.app.status.notices import left_out_lines
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.result import result_from_evidence
 from drengine.app.status.view import RunView
-from drengine.engine.chain import ENGINE
 from drengine.journal.store import JournalStore
-from drengine.model.recorded_text import is_standing_refusal
+from drengine.model.read_traits import traits_of_record
+from drengine.model.records import ENGINE
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
 from drengine.model.times import utc_seconds
+from drengine.model.traits import Trait
 
 _NAMES_WIDTH: Final = 44
 _AFTER_A_REFUSAL: Final = (
@@ -59,7 +60,7 @@ def ending_of(store: JournalStore, view: RunView) -> Ending:
         if record.type is record_type:
             reason = str(record.body.get("reason", ""))
             reasons = [reason if record.actor == ENGINE else f"{record.actor}: {reason}"]
-            if record.actor == ENGINE and is_standing_refusal(reason):
+            if Trait.STANDING_REFUSED in traits_of_record(record):
                 word = "refused"
                 reasons.append(_AFTER_A_REFUSAL)
     return Ending(word, is_good=False, reasons=tuple(reasons))

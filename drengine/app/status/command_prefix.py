@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.model.tasks import ManualTask
+from drengine.model.traits import COMMANDS
 from drengine.shell import NextCommand, command, prefix_commands
 
 VARIABLE: Final = "DRENGINE_PREFIX"
@@ -59,6 +60,7 @@ _MEMBERS_WITH_COMMANDS: Final = (
     "advice",
     "open",
     "command",
+    COMMANDS,
     "deliver",
     "work_left",
     "task",

@@ -30,13 +30,7 @@ from drengine.evidence.facts.purpose import (
 from drengine.installation import runbook_folder
 from drengine.model.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.model.ids import RunId
-from drengine.model.recorded_text import (
-    advises_resolve,
-    is_delegated,
-    is_fail_back,
-    is_role_assignment,
-    lacks_printed_outputs,
-)
+from drengine.model.read_traits import commands_of_error, commands_of_finding, traits_of_error
 from drengine.model.run import (
     NO_CHILD_FINISHED,
     TO_KIT,
@@ -48,6 +42,7 @@ from drengine.model.run import (
 )
 from drengine.model.run import StepStatus as S
 from drengine.model.runbook import Runbook, RunClass, Step
+from drengine.model.traits import Trait
 from drengine.runbook.needed_outputs import (
     found_command,
     mark_done_command,
@@ -141,22 +136,18 @@ def _report_commands(view: RunView, why: str = "") -> Iterator[NextCommand]:
 
 
 def _remedy_commands(view: RunView) -> Iterator[NextCommand]:
-    """Yield the commands in findings and error hints that remove the cause of a stop.
+    """Yield the commands of findings and errors that remove the cause of a stop.
 
     They fail a group back, assign a role, or make a change that the step may not make itself.
     """
     if view.rolls_back:
         return
     for state, step in view.steps_of_open_runs:
-        advice = []
         if step.status is S.AWAITING_APPROVAL:
-            findings = view.requests.get((state.run, step.id), {}).get("findings", ())
-            advice = [str(finding.get("advice", "")) for finding in findings]
+            for finding in view.requests.get((state.run, step.id), {}).get("findings", ()):
+                yield from map(recorded_command, commands_of_finding(finding))
         elif _needs_correction(step) and step.error:
-            advice = str(step.error.get("hint", "")).splitlines()
-            yield from (recorded_command(line) for line in advice if is_role_assignment(line))
-            yield from (recorded_command(line) for line in advice if is_delegated(line))
-        yield from (recorded_command(line) for line in advice if is_fail_back(line))
+            yield from map(recorded_command, commands_of_error(step.error))
 
 
 def _protection_commands(view: RunView) -> Iterator[NextCommand]:
@@ -479,7 +470,8 @@ def _override_commands_for(
 ) -> Iterator[NextCommand]:
     """Yield the commands that resolve a stuck command, or give the outputs that a step lacks."""
     step_state = state.steps[step.id]
-    needs_person = advises_resolve(step_state.error) or lacks_printed_outputs(step_state.error)
+    traits = traits_of_error(step_state.error)
+    needs_person = Trait.NEEDS_RESOLVE in traits or Trait.OUTPUTS_NOT_PRINTED in traits
     if needs_person and is_stuck_after_command(step, step_state):
         yield from resolve_commands(state.run, step.id, missing_outputs(runbook, state, step))
     elif lacking := outputs_to_add(runbook, state, step):

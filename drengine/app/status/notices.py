@@ -21,7 +21,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.findings import format_count
 from drengine.model.ids import RunId
 from drengine.model.incident import NOTED
-from drengine.model.recorded_text import is_delegated, is_fail_back, is_role_assignment
+from drengine.model.read_traits import commands_of_error
 from drengine.model.records import Record, Signal
 from drengine.model.run import (
     LEFT_OUT,
@@ -115,11 +115,8 @@ def _further_advice(run: RunId, step: StepState) -> list[str]:
     hint = str((step.error or {}).get("hint", ""))
     if hint.startswith(resume_hint(run)):
         return []
-    return [
-        line
-        for line in hint.splitlines()
-        if not (is_fail_back(line) or is_role_assignment(line) or is_delegated(line))
-    ]
+    commands = commands_of_error(step.error or {})
+    return [line for line in hint.splitlines() if line not in commands]
 
 
 def left_out_text(step: StepState) -> str:

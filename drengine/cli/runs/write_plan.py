@@ -373,12 +373,11 @@ def next_command(
 ) -> str:
     """Return the command that runs the plan in `out`, or that plans again with other inputs.
 
-    `refused` has the checks that fail now, by step. The command plans again if the advice of one of
-    them asks for that. An incident without a kit gets placeholders for `--copy-to` and
+    `refused` has the checks that fail now, by step. The command plans again if one of them needs
+    that. An incident without a kit gets placeholders for `--copy-to` and
     `--approvers`.
     """
-    advice = (finding.advice for findings in refused.values() for finding in findings)
-    if any(text.startswith(("Plan again", "Correct the")) for text in advice):
+    if any(finding.needs_new_plan for findings in refused.values() for finding in findings):
         again = "drengine plan {} --class {} --inputs FILE --out {}   # with corrected inputs"
         # With an origin, the runbook is based on another, so its name may not be a shipped one.
         runbook = "RUNBOOK" if "origin" in plan.summary else plan.root.runbook_name

@@ -8,9 +8,10 @@ from __future__ import annotations
 from drengine.errors import ExpressionError
 from drengine.model.canonical import Json
 from drengine.model.catalogue import COMMANDS
-from drengine.model.recorded_text import lacks_printed_outputs
+from drengine.model.read_traits import traits_of_error
 from drengine.model.run import Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step
+from drengine.model.traits import Trait
 from drengine.runbook.expressions import evaluate
 from drengine.runbook.needed_outputs import (
     is_reserved,
@@ -26,8 +27,8 @@ def missing_outputs(runbook: Runbook, state: RunState, step: Step) -> dict[str, 
     if state.run_class is RunClass.TABLETOP:  # its verification reads nothing
         return _settable_only(unread_outputs(runbook, state, step), runbook, step)
     outputs = outputs_not_read_back(_open_steps(runbook, state), step, step_state.outputs)
-    if lacks_printed_outputs(step_state.error):  # so its check doesn't print them either
-        outputs |= outputs_to_verify(step)
+    if Trait.OUTPUTS_NOT_PRINTED in traits_of_error(step_state.error):
+        outputs |= outputs_to_verify(step)  # its check doesn't print them either
     return _without_known(outputs, step_state)
 
 

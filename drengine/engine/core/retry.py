@@ -6,6 +6,7 @@ decided here and recorded.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from drengine.model.findings import Findings
 from drengine.model.ids import RunId, root_of
 from drengine.model.run import RunState, StepState, StepStatus, UndoStatus
 from drengine.model.runbook import RetryPolicy, Runbook, Step
+from drengine.model.traits import COMMANDS, TRAITS
 from drengine.runbook.needed_outputs import resolve_advice
 from drengine.shell import command
 
@@ -311,12 +313,26 @@ def new_role_patience(
     return {"transient": True, "patience_ms": until_ms - since_ms}
 
 
+def trait_fields(traits: Iterable[str], commands: Iterable[str] = ()) -> dict[str, list[str]]:
+    """Return the members of an error that hold its traits and commands; empty if it has none."""
+    members = {TRAITS: [str(trait) for trait in traits], COMMANDS: list(commands)}
+    return {name: values for name, values in members.items() if values}
+
+
+def findings_error(error: DrError, findings: Findings) -> dict[str, Any]:
+    """Return an error as the journal stores it, with the traits of the findings that caused it."""
+    blocking = [finding for finding in findings if not finding.holds]
+    traits = dict.fromkeys(trait for finding in blocking for trait in finding.traits)
+    return {**error.to_json(), **trait_fields(traits)}
+
+
 def error_body(error: DrError, run: RunId) -> dict[str, Any]:
     """Return an error as the journal stores it, with the fields that the retry policy needs.
 
     It always has a hint, because every error that can stop a run must tell the operator what to do.
     """
     body: dict[str, Any] = {**error.to_json(), "hint": resume_hint(run, error.hint)}
+    body |= trait_fields(error.traits, error.commands)
     if isinstance(error, AzureError):
         body["transient"] = error.transient or error.service_code in TRANSIENT_CODES
         body |= patience_field(error.service_code, error.status, transient=error.transient)

@@ -28,9 +28,10 @@ from drengine.model.canonical import Json, JsonObject
 from drengine.model.findings import Findings
 from drengine.model.ids import root_of
 from drengine.model.incident import NOTED, TIMES
-from drengine.model.records import ADDED_OUTPUTS, Draft, RecordType, Signal
+from drengine.model.records import ADDED_OUTPUTS, ENGINE, Draft, RecordType, Signal
 from drengine.model.run import REJECTED, Effect, RunState, StepState, StepStatus
 from drengine.model.runbook import Runbook, RunClass, Step, StepKind
+from drengine.model.traits import TRAITS
 from drengine.runbook.graph import upstream
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.needed_outputs import (
@@ -277,7 +278,10 @@ def _judge_run_signal(signal: Signal, state: RunState) -> Judgement:
         )
     if kind == "rollback" and state.rolling_back:
         return IgnoredSignal(f"a rollback of {state.run} was asked for already", Reason.NO_CHANGE)
-    return AcceptedSignal(_RUN_SIGNALS[kind], {"reason": signal.body.get("reason", "")})
+    body = {"reason": signal.body.get("reason", "")}
+    if signal.actor == ENGINE and TRAITS in signal.body:
+        body[TRAITS] = signal.body[TRAITS]
+    return AcceptedSignal(_RUN_SIGNALS[kind], body)
 
 
 def _judge_step_signal(

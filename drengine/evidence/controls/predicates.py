@@ -13,7 +13,6 @@ from typing import Final
 from drengine.evidence.facts.corrective_actions import FollowUp, count_real_deviations
 from drengine.evidence.facts.deviations import format_clock_offset
 from drengine.evidence.facts.json_fields import text
-from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, RESTORES
 from drengine.evidence.text import duration, short
 from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts
@@ -297,7 +296,7 @@ def _check_other_region(facts: EvidenceFacts) -> Condition:
 
 def _check_copies_kept(facts: EvidenceFacts) -> Condition:
     """Hold unless databases of a failover group's secondary were lost and need reseeding."""
-    if has_lost_copies(facts.criteria):
+    if facts.lost_copies:
         return _no("copies of databases in a secondary are still to be seeded")
     return _yes("no copy of a database was lost")
 

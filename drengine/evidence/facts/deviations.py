@@ -26,9 +26,11 @@ from drengine.model.facts import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, Evi
 from drengine.model.findings import Severity
 from drengine.model.first_record import FirstRecord
 from drengine.model.incident import NOTED, TIMES
+from drengine.model.read_traits import traits_of_record
 from drengine.model.records import Record
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunState, RunStatus, unverified_operator
+from drengine.model.traits import Trait
 
 VIRTUAL: Final = "virtual time went back"
 """The kind of the deviation that a lab's virtual time jumped back."""
@@ -114,6 +116,7 @@ class DeviationLog:
             kind, describe = _KINDS[record.type]
             resolvable = record.type not in _NEED_NO_RESOLUTION
             self._add(kind, step, record, describe(record), needs_resolution=resolvable)
+            self._amend_last(_reason(record), is_routine=_is_routine(record))
         self._note_warnings(step, record)
         self._note_unverified_operator(record)
         if last is not None:
@@ -225,6 +228,23 @@ class DeviationLog:
             if finding.severity == Severity.WARN and (step, wording) not in self._warned:
                 self._warned.add((step, wording))
                 self._add("warning", step, record, wording, needs_resolution=False)
+                self._amend_last(finding.message, finding.traits)
+
+    def _amend_last(
+        self, message: str, traits: tuple[Trait, ...] = (), *, is_routine: bool = False
+    ) -> None:
+        """Give the newest deviation the members that only some kinds have."""
+        last = self.recorded[-1]
+        self.recorded[-1] = replace(last, message=message, traits=traits, is_routine=is_routine)
+
+
+def _is_routine(record: Record) -> bool:
+    """Whether a record is a planned wait, repeats a child's stop, or only continues the next."""
+    if record.type is R.NOTE:
+        # Such a note has the requests that didn't fit into the next record, and nothing else.
+        return record.body.keys() == {"step", "why", "exchanges"}
+    traits = traits_of_record(record)
+    return Trait.PLANNED_WAIT in traits or Trait.CHILD_STOPPED in traits
 
 
 def _error(record: Record) -> str:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from drengine.model.canonical import JsonObject
 from drengine.model.facts import FindingFacts, Moment, RequestFacts
+from drengine.model.read_traits import traits_of_finding, unchecked_output
 from drengine.model.records import Record
 
 _FIRST_ERROR_STATUS: Final = 400
@@ -76,6 +77,8 @@ def findings(body: JsonObject, stage: str) -> tuple[FindingFacts, ...]:
             severity=text(doc.get("severity")),
             message=text(doc.get("message")),
             advice=text(doc.get("advice")),
+            traits=traits_of_finding(doc),
+            unchecked_output=unchecked_output(doc),
         )
         for doc in objects(body.get("findings"))
     )

@@ -502,14 +502,6 @@ def secondaries_to_reseed(proofs: Sequence[ProofStep]) -> tuple[str, ...]:
     return tuple(sorted(to_reseed))
 
 
-def has_lost_copies(criteria: Iterable[Criterion]) -> bool:
-    """Whether secondary databases need reseeding, so that criterion D1 covers only primaries.
-
-    This is recognized by the wording that `database_criteria` gives D1 in that case.
-    """
-    return any(criterion.id == "D1" and _PRIMARY in criterion.statement for criterion in criteria)
-
-
 def has_checked_consumers(facts: EvidenceFacts) -> bool:
     """Whether a recovery or its follow-up run says which consumers have their key."""
     # Only a follow-up run has `protection`. C1 is the criterion that consumers use their key.

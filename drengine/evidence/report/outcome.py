@@ -38,8 +38,8 @@ from drengine.model.follow_up import FAILOVER_GROUPS
 from drengine.model.listeners import LostListener
 from drengine.model.outcome import KeyCount, Loss, ProtectionFacts, Verdict, format_reseed_suffix
 from drengine.model.run import StepStatus as S
+from drengine.model.traits import Trait
 
-TOO_LATE: Final = "past the auto-heal window"
 _INSTANCE: Final = "microsoft.sql/managedinstances"
 _AT_THE_END: Final = " when the run ended."
 _MOST_GAPS: Final = 3
@@ -317,7 +317,7 @@ def _missed_auto_heal(facts: EvidenceFacts) -> bool:
     """Whether the run saw the auto-heal window missed. A tag can be gone for other reasons."""
     if any(loss.kind == Loss.HISTORY for loss in facts.losses):
         return True
-    return any(TOO_LATE in deviation.text for deviation in facts.deviations)
+    return any(Trait.PAST_AUTO_HEAL in deviation.traits for deviation in facts.deviations)
 
 
 def failed_commands(facts: EvidenceFacts) -> Iterator[str]:

@@ -11,7 +11,7 @@ from drengine.evidence.facts.proofs import CONSUMERS
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.model.catalogue import WORK_ACTION
 from drengine.model.database_status import is_inaccessible
-from drengine.model.facts import EvidenceFacts, StepFacts
+from drengine.model.facts import EvidenceFacts, FindingFacts, StepFacts
 from drengine.model.incident import NoteFacts, done_text
 from drengine.model.known_inputs import as_names
 from drengine.model.read_tasks import find_task, most_urgent_first
@@ -27,6 +27,7 @@ class StepResult:
     title: str
     item: str
     text: str
+    unchecked_output: str = ""
 
 
 def recovers(facts: EvidenceFacts) -> bool:
@@ -49,9 +50,11 @@ def results_of(facts: EvidenceFacts) -> tuple[StepResult, ...]:
     The steps of the run itself come before those of its child runs.
     """
     runs = sorted(facts.runs, key=lambda run: run.run != facts.run)
-    messages = ((run, step, _read_back(step)) for run in runs for step in run.steps)
+    findings = ((run, step, _read_back(step)) for run in runs for step in run.steps)
     return tuple(
-        StepResult(step.title, run.item, message) for run, step, message in messages if message
+        StepResult(step.title, run.item, finding.message, finding.unchecked_output)
+        for run, step, finding in findings
+        if finding and finding.message
     )
 
 
@@ -143,13 +146,13 @@ def verification_message(facts: EvidenceFacts, action: str) -> str:
     return next(filter(None, map(_read_back, steps)), "")
 
 
-def _read_back(step: StepFacts) -> str:
-    """Return the message with which an action verified its own effect; empty if there is none.
+def _read_back(step: StepFacts) -> FindingFacts | None:
+    """Return the finding with which an action verified its own effect; None if there is none.
 
     That is the step's first finding of the stage `after`; the findings of its guards follow it.
     """
     if step.kind != "action" or step.action == WORK_ACTION:
-        return ""
+        return None
     if step.status != "succeeded" or step.undone or step.not_needed:
-        return ""
-    return next((finding.message for finding in step.findings if finding.stage == "after"), "")
+        return None
+    return next((finding for finding in step.findings if finding.stage == "after"), None)

@@ -19,9 +19,9 @@ from drengine.evidence.facts.deviations import (
     level_of,
 )
 from drengine.evidence.facts.json_fields import mapping, person, text
-from drengine.evidence.facts.proofs import has_checked_consumers, has_lost_copies
+from drengine.evidence.facts.proofs import has_checked_consumers
 from drengine.evidence.facts.verdict import LAST_CONSUMER, NOTHING_RECOVERED
-from drengine.evidence.report.outcome import TOO_LATE, details, headline
+from drengine.evidence.report.outcome import details, headline
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -39,8 +39,8 @@ from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, Obje
 from drengine.model.findings import format_count
 from drengine.model.incident import DAILY_CHECK
 from drengine.model.outcome import Reached, Verdict
-from drengine.model.recorded_text import counts_inaccessible, is_routine_event, unchecked_result
 from drengine.model.times import instant_ms
+from drengine.model.traits import Trait
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
@@ -146,14 +146,14 @@ def _non_recovery_sentences(facts: EvidenceFacts) -> Iterator[str]:
     elif facts.verdict is Verdict.NOT_DONE:
         yield "Not all of it was done."
     results = results_of(facts)
-    own_messages = [step_result.text for step_result in results if not step_result.item]
-    if not own_messages:
+    own_results = [step_result for step_result in results if not step_result.item]
+    if not own_results:
         if children := list(dict.fromkeys(step_result.item for step_result in results)):
             yield f"Done at {join_names(children)}."
-    elif unchecked := unchecked_result(own_messages[-1]):
-        yield f"The last command has no check; {unchecked}."
+    elif output := own_results[-1].unchecked_output:
+        yield f"The last command has no check; the command wrote: {output}."
     else:
-        yield f"Last read back: {own_messages[-1]}."
+        yield f"Last read back: {own_results[-1].text}."
 
 
 def _why_ended(facts: EvidenceFacts) -> str:
@@ -190,7 +190,7 @@ def _engine_cancel_reason(facts: EvidenceFacts) -> str:
     deviations = [deviation for deviation in facts.deviations if deviation.run == facts.run]
     if _decider_clause(facts) or not deviations or deviations[-1].kind != "run cancelled":
         return ""
-    reason = deviations[-1].text.removeprefix("by engine: ")
+    reason = deviations[-1].message or deviations[-1].text
     return f": {cut(reason, _MAX_CAUSE_LENGTH).rstrip('.')}"
 
 
@@ -379,7 +379,7 @@ def _service_sentence(facts: EvidenceFacts) -> str:
     if rto.to_what == LAST_CONSUMER:
         event = "The last consumer was switched"
     elif facts.databases:
-        primary = "primary " if has_lost_copies(facts.criteria) else ""
+        primary = "primary " if facts.lost_copies else ""
         # In a failback, no database was down.
         verb = "was switched" if _has_done(facts, "hsm.claim") else "was back"
         event = f"The last {primary}database {verb}"
@@ -597,18 +597,17 @@ def happenings_of(facts: EvidenceFacts) -> tuple[Happening, ...]:
         kind = deviation.kind
         if kind == VIRTUAL or (kind == "step skipped" and deviation.actor == "engine"):
             continue
-        if is_routine_event(kind, deviation.text):
+        if deviation.is_routine:
             continue
         if kind == "process ended" and deviation.run != facts.run:
             continue  # one process drives a run and its children
         # All warnings that count inaccessible databases are combined, whatever their number.
-        is_inaccessible_count = kind == "warning" and counts_inaccessible(deviation.text)
+        is_inaccessible_count = Trait.COUNTS_INACCESSIBLE in deviation.traits
         key = (kind, "inaccessible" if is_inaccessible_count else deviation.text)
-        # Such a warning is resolved, and of low severity, if the databases are online again and it
-        # doesn't say that the auto-heal window was missed.
-        resolved_text = (
-            online_again if is_inaccessible_count and TOO_LATE not in deviation.text else ""
-        )
+        # Such a warning is resolved, and of low severity, if the databases are online again and the
+        # auto-heal window wasn't missed.
+        is_in_time = Trait.PAST_AUTO_HEAL not in deviation.traits
+        resolved_text = online_again if is_inaccessible_count and is_in_time else ""
         level = "low" if resolved_text else level_of(deviation)
         happening = happenings.get(key)
         if happening is None:
@@ -643,8 +642,7 @@ def _online_again_text(facts: EvidenceFacts) -> str:
 
 def _deviation_text(deviation: DeviationFacts) -> str:
     """Return what happened, without the id of the rule that warned."""
-    _, colon, message = deviation.text.partition(": ")
-    return message if colon and deviation.kind == "warning" else deviation.text
+    return deviation.message if deviation.kind == "warning" else deviation.text
 
 
 def _deviation_place(

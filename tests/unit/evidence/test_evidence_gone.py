@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from drengine.evidence.facts.proofs import has_lost_copies
 from drengine.evidence.report.render import render_executive, render_html
 from drengine.model.outcome import Verdict
 from drengine.model.records import RecordType as R
@@ -63,4 +62,4 @@ def test_a_lost_copy_is_known_although_another_proof_is_missing(tell, store, fac
     story = tell.Story(store, tell.make_plan())
     monkeypatch.setattr(story, "child", lambda *_: story)
     lost = {**tell.DATABASES, "lost_copies": [{"instance": "mi-b", "name": "pay"}]}
-    assert has_lost_copies(facts(tell.recover(story, databases=lost)).criteria)
+    assert facts(tell.recover(story, databases=lost)).lost_copies

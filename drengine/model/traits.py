@@ -1,0 +1,37 @@
+"""Name what code needs to know about an error, a finding or a stop, so that it reads no sentence.
+
+A producer records traits and commands beside its message. `read_traits.py` reads them.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+TRAITS: Final = "traits"
+"""The member that lists the traits: of an error, of a finding's facts, or of a record's body."""
+
+COMMANDS: Final = "remedy_commands"
+"""The member beside `TRAITS` with the commands that remove the cause, each with its comment."""
+
+COMMAND_OUTPUT: Final = "output"
+"""The fact of a finding with `Trait.UNCHECKED_COMMAND` that has the end of the command's output."""
+
+
+class Trait(StrEnum):
+    """A property of an error, a finding or a stop. Journals store the values."""
+
+    # Errors. An error also has the traits of the findings that caused it.
+    PLANNED_WAIT = "planned-wait"  # the runbook has people do something at this point
+    NEEDS_RESOLVE = "needs-resolve"  # a person must find out what a command did
+
+    # Findings
+    OUTPUTS_NOT_PRINTED = "outputs-not-printed"  # a command didn't print a declared output
+    UNCHECKED_COMMAND = "unchecked-command"  # only its exit code shows that a command worked
+    COUNTS_INACCESSIBLE = "counts-inaccessible"  # the count of databases that each step repeats
+    PAST_AUTO_HEAL = "past-auto-heal"  # databases have missed the auto-heal window
+    NEEDS_STATE_DIRECTORY = "needs-state-directory"  # its advice works only on this machine
+
+    # Records that stop or end a run
+    CHILD_STOPPED = "child-stopped"  # a child run has stopped, and has recorded why
+    STANDING_REFUSED = "standing-refused"  # a gate refused the run's standing approval
