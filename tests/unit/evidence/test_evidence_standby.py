@@ -29,6 +29,7 @@ from drengine.model.incident import NoteFacts, done_text
 from drengine.model.outcome import Holds, Verdict
 from drengine.model.run import RunStatus
 from drengine.model.times import HOUR_MS, instant_ms
+from drengine.model.traits import Trait
 from drengine.rules.consumers import consumers_can_switch
 
 
@@ -94,8 +95,18 @@ def test_a_refresh_says_which_keys_came_and_nothing_of_going_back(found):
 
 
 def test_a_refused_refresh_says_why(found):
-    why = "by engine: refused at approve-refresh: 3 key versions vanished"
-    end = DeviationFacts("run cancelled", found.run, "", 9, found.last, "engine", why, "")
+    why = "refused at approve-refresh: 3 key versions vanished"
+    end = DeviationFacts(
+        "run cancelled",
+        found.run,
+        "",
+        9,
+        found.last,
+        "engine",
+        f"by engine: {why}",
+        "",
+        message=why,
+    )
     run = replace(
         other_work(with_steps(found)),
         status="cancelled",
@@ -157,7 +168,17 @@ def test_an_outage_that_only_a_guard_saw_is_in_the_chart_and_counts_as_mended(fo
     looks = database_status_changes([trace])
     assert [look.status for look in looks] == ["Online", "Inaccessible", "Online"]
     told = "T02: 1 database is inaccessible"
-    warned = DeviationFacts("warning", found.run, "", 9, found.last, "engine", told, "")
+    warned = DeviationFacts(
+        "warning",
+        found.run,
+        "",
+        9,
+        found.last,
+        "engine",
+        told,
+        "",
+        traits=(Trait.COUNTS_INACCESSIBLE,),
+    )
     (one,) = happenings_of(replace(found, database_looks=looks, deviations=(warned,)))
     assert (one.severity, one.resolution) == ("low", "Online again: mi/orders")
 

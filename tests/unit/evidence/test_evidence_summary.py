@@ -320,7 +320,9 @@ def partly(found):
     (skipped, *_) = found.deviations
     stopped = replace(skipped, run=first.run, step="", actor="operator:dana", kind="run cancelled")
     followed = replace(stopped, run=top.run, actor="engine", kind="run stopped")
-    followed = replace(followed, text=f"failed; repoint/{first.item}: child run is failed")
+    followed = replace(
+        followed, text=f"failed; repoint/{first.item}: child run is failed", is_routine=True
+    )
     return replace(
         found,
         runs=(top, lost, *others),
@@ -378,7 +380,7 @@ def test_the_page_for_management_has_the_ticket(found):
 def test_requests_that_a_note_keeps_for_the_next_record_are_no_deviation(found):
     (first, *_) = found.deviations
     text = "250 of the requests that led to the next step.succeeded are kept here"
-    kept = replace(first, kind="note", actor="engine", text=text)
+    kept = replace(first, kind="note", actor="engine", text=text, is_routine=True)
     assert happenings_of(replace(found, deviations=(kept,))) == ()
 
 

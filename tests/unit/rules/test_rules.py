@@ -13,6 +13,7 @@ from drengine.model.hsm_roles import ADMINISTRATOR
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass, Step, StepKind
 from drengine.model.times import instant_ms, utc_seconds, utc_text
+from drengine.model.traits import Trait
 from drengine.rules.catalogue import RULES
 from drengine.rules.contract import RuleContext
 
@@ -580,10 +581,11 @@ def test_the_auto_heal_window_opens_when_sql_lost_the_key_and_not_when_somebody_
     assert "since 2026-11-18T10:20:00Z" in early.message
     assert "by 2026-11-18T10:50:00Z" in early.message
     assert "Do not fail over, restart or scale" in early.advice
-    drawn = {"key_lost_at": first, "inaccessible": ["mi/db"]}
+    drawn = {"key_lost_at": first, "inaccessible": ["mi/db"], "traits": ["counts-inaccessible"]}
     assert early.facts == drawn, "the report draws the window and the outage from it"
     late = t02("2026-11-18T10:51:00Z", first=first)
     assert "past the auto-heal window" in late.message
+    assert late.traits == (Trait.COUNTS_INACCESSIBLE, Trait.PAST_AUTO_HEAL)
     assert "must now be revalidated" in late.advice
     assert "Do not fail over, restart or scale" in late.advice
 
@@ -600,7 +602,11 @@ def test_the_earlier_of_the_incident_and_a_partial_activity_log_sets_the_deadlin
     found = t02("2026-11-18T10:15:00Z", first="2026-11-18T10:09:00Z", inaccessible=sick, undated=1)
     assert "10:09:00Z or earlier (the activity log has no entry yet for 1 of them)" in found.message
     assert found.message.endswith("by 2026-11-18T10:30:00Z, counted from the incident")
-    assert found.facts == {"inaccessible": sick, "key_lost_by": "2026-11-18T10:09:00Z"}
+    assert found.facts == {
+        "inaccessible": sick,
+        "key_lost_by": "2026-11-18T10:09:00Z",
+        "traits": ["counts-inaccessible"],
+    }
     found = t02("2026-11-18T10:15:00Z", first="2026-11-18T09:58:00Z", inaccessible=sick, undated=1)
     assert found.message.endswith("by 2026-11-18T10:28:00Z at the latest")
 
