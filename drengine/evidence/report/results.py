@@ -143,7 +143,8 @@ def verification_message(facts: EvidenceFacts, action: str) -> str:
     It is that of the first such step in the run or its children, or empty if there is none.
     """
     steps = (step for step in facts.steps if step.action == action)
-    return next(filter(None, map(_read_back, steps)), "")
+    findings = filter(None, map(_read_back, steps))
+    return next((finding.message for finding in findings if finding.message), "")
 
 
 def _read_back(step: StepFacts) -> FindingFacts | None:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
+from msgspec.structs import replace
 from support.two_step_run import RUN, Small
 
 from drengine.actions.run_command import _describe_success
