@@ -402,7 +402,7 @@ def _record_failed_probe(
         # The probe is not allowed now, for example because of another run's tag. That does not
         # mean that the request failed.
         why = f"could not check whether it was done: {error.message}"
-        kind, body = _undecidable_record(active_run, step, step_state, why, error.hint)
+        kind, body = _undecidable_record(active_run, step, step_state, Undecidable(why, error.hint))
         record_step(active_run, kind, step_id, body, exchanges)
         return
     body = {"why": error.message, "not_before": now_ms + max(_IN_DOUBT_RETRY_MS, delay_ms)}

@@ -109,7 +109,7 @@ def test_a_commands_output_counts_as_unchecked_only_without_a_check(has_check, o
 
 def test_an_earlier_releases_error_is_read_by_its_words():
     delegated = "az sql mi tde-key set   # for someone who has the permission write"
-    hint = "\n".join(("Do this:", GRANT, FAIL_BACK, delegated, "az account show", RESOLVE))
+    hint = f"Do this:\n{GRANT}\n{FAIL_BACK}\n{delegated}\naz account show\n{RESOLVE}"
     error = {"code": "DR-S003", "message": NOT_PRINTED, "hint": hint}
     assert traits_of_error(error) == (Trait.OUTPUTS_NOT_PRINTED, Trait.NEEDS_RESOLVE)
     assert commands_of_error(error) == (GRANT, FAIL_BACK, delegated)
