@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.hsm.create import READY_STATES
@@ -16,7 +16,7 @@ from drengine.actions.hsm.grants import planned_groups
 from drengine.actions.hsm.network import needs_endpoint
 from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import read_roles, roles_for_writes
-from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
 from drengine.actions.lookup.storage import (
     folder_facts,
@@ -39,14 +39,32 @@ from drengine.model.ids import region_key
 from drengine.model.keep_known import summarize_kept
 from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.consumer_facts import (
+    ROTATION_ENDS,
+    SERVICE_KEY_STAYS,
+    GroupsToSwitch,
+    GroupToSwitch,
+    InstanceToSwitch,
+)
+from drengine.model.shapes.groups import PlannedProtector
+from drengine.model.shapes.hsm_facts import (
+    DeliveredBlob,
+    ExchangeKey,
+    HsmState,
+    PlannedCopy,
+    SourceHsm,
+    TargetHsm,
+)
+from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
 
 
-def _hsm_facts(hsm: HsmResource | None) -> dict[str, Any]:
+def _hsm_facts(name: str, hsm: HsmResource | None) -> HsmState:
     if hsm is None:
-        return {"exists": False}
+        return {"name": name, "exists": False}
     return {
+        "name": name,
         "exists": True,
         "id": hsm.id,
         "uri": hsm.uri,
@@ -63,16 +81,14 @@ def _hsm_facts(hsm: HsmResource | None) -> dict[str, Any]:
     }
 
 
-async def observe_source(ctx: StepContext) -> dict[str, Any]:
+async def observe_source(ctx: StepContext) -> SourceHsm:
     """Return whether the lost HSM still exists or is soft-deleted, which is easier to recover."""
     name = ctx.source.name
     trace = await find_hsm(ctx, name)
     live, deleted = trace.live, trace.deleted
     if live and is_successor(ctx, live):  # this run's new HSM has taken the source's name
         live = None
-    facts = {"name": name, **_hsm_facts(live)}
-    facts["soft_deleted"] = deleted.to_json() if deleted else None
-    return facts
+    return {**_hsm_facts(name, live), "soft_deleted": describe_deletion(deleted)}
 
 
 async def observe_source_unknown(ctx: StepContext) -> dict[str, Any]:
@@ -106,17 +122,17 @@ async def observe_source_regions(ctx: StepContext) -> dict[str, Any]:
     return {"regions": list(hsm.regions), "answers": True}
 
 
-async def observe_target(ctx: StepContext) -> dict[str, Any]:
+async def observe_target(ctx: StepContext) -> TargetHsm:
     """Return the target as Resource Manager shows it.
 
     People approve these facts, so an update of tags or network rules that is in progress counts as
     provisioned. Otherwise, drengine's own update of the tag that names the run's host would void
     the approval twice.
     """
-    facts = {"name": ctx.target.name, **_hsm_facts(await target_hsm(ctx))}
+    facts = cast("TargetHsm", _hsm_facts(ctx.target.name, await target_hsm(ctx)))
     state = facts.pop("provisioning", None)
     if state is not None:
-        facts["provisioned"] = str(state).lower() in _PROVISIONED
+        facts["provisioned"] = state.lower() in _PROVISIONED
     return facts
 
 
@@ -225,7 +241,7 @@ async def observe_geography(ctx: StepContext) -> dict[str, Any]:
     return {**facts, "unread": read_error}
 
 
-async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
+async def observe_target_keys(ctx: StepContext) -> TargetKeyNames:
     """Return the names of the target's keys. It has none before it is active."""
     hsm = await target_hsm(ctx)
     if hsm is None or hsm.activation_status != "Active":
@@ -233,7 +249,7 @@ async def observe_target_keys(ctx: StepContext) -> dict[str, Any]:
     return {"active": True, "names": sorted(await ctx.cloud.hsm(hsm.uri).key_names())}
 
 
-async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
+async def observe_exchange_key(ctx: StepContext) -> ExchangeKey:
     """Return the thumbprint of the key to which the target's security domain is encrypted.
 
     It is empty if the target doesn't exist or is already active. Reading this exchange key puts an
@@ -255,7 +271,7 @@ async def observe_exchange_key(ctx: StepContext) -> dict[str, Any]:
     return {"x5t_256": key.x5t_256}
 
 
-async def observe_restore_blob(ctx: StepContext) -> dict[str, Any]:
+async def observe_restore_blob(ctx: StepContext) -> DeliveredBlob:
     """Describe the encrypted security domain that was delivered for upload; empty if none was.
 
     Nothing is decrypted. `exchange` is the thumbprint of the key to which it is encrypted.
@@ -279,7 +295,7 @@ async def observe_restore_blob(ctx: StepContext) -> dict[str, Any]:
     return {}
 
 
-async def observe_backup(ctx: StepContext) -> dict[str, Any]:
+async def observe_backup(ctx: StepContext) -> FolderListing:
     """Return the facts of the planned backup folder, as it is in storage now."""
     planned = ctx.plan.get("backup") or {}
     folder = str(planned.get("folder") or ctx.values.get("folder") or "")
@@ -295,7 +311,7 @@ async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
         if folder and folder != (ctx.plan.get("backup") or {}).get("folder"):
-            return await folder_facts(with_writable_container(ctx), folder)
+            return dict(await folder_facts(with_writable_container(ctx), folder))
     return {"folder": "", "blobs": 0}
 
 
@@ -483,7 +499,7 @@ async def observe_group_roles(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_planned(ctx: StepContext) -> dict[str, Any]:
+async def observe_planned(ctx: StepContext) -> PlannedCopy:
     """Return the main inputs of the plan. Nothing is read from Azure."""
     inputs = ctx.inputs
     storage = inputs.get("storage_sas") or inputs.get("storage_identity") or ""
@@ -498,56 +514,61 @@ async def observe_planned(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-def _protector_remark(protector: Mapping[str, Any] | None) -> dict[str, str]:
+def _protector_remark(protector: PlannedProtector | None) -> str:
     """Return a remark for approvers on a planned protector; empty if there is nothing to say.
 
     It says that the run doesn't switch the protector, or that the switch ends automatic rotation.
     """
     if protector is None:  # the plan was made by an earlier release
-        return {}
+        return ""
     # `moves` is true if the protector is on the HSM whose consumers the plan switches.
     if not protector["moves"]:
-        return {"protector": f"{protector['uri'] or 'of the service'}: left as it is"}
+        return f"{protector['uri']}: left as it is" if protector["uri"] else SERVICE_KEY_STAYS
     if protector["auto_rotation"]:
-        return {"protector": "rotates by itself; will not any more"}
-    return {}
+        return ROTATION_ENDS
+    return ""
 
 
-_WHY_INCOMPLETE: Final = ("written_off", "elsewhere", "unread")
-"""Members of a planned group that say why a part of it is missing."""
-
-
-async def observe_planned_groups(ctx: StepContext) -> dict[str, Any]:
+async def observe_planned_groups(ctx: StepContext) -> GroupsToSwitch:
     """Return the instances that the plan switches to the target, by group.
 
     `written_off` has the instances that the operator has declared permanently lost, if any.
     """
-    facts: dict[str, Any] = {}
+    facts: GroupsToSwitch = {
+        "target": ctx.inputs.get("target_hsm"),
+        "groups": [_planned_group_facts(group) for group in planned_groups(ctx)],
+    }
     if written_off := as_names(ctx.inputs.get("written_off_instances")):
         reason = ctx.inputs.get("write_off_reason")
-        facts["written_off"] = {"instances": written_off, "reason": reason}
-    facts["target"] = ctx.inputs.get("target_hsm")
-    facts["groups"] = [_planned_group_facts(group) for group in planned_groups(ctx)]
+        facts["written_off"] = {"instances": list(written_off), "reason": reason}
     return facts
 
 
-def _planned_group_facts(group: Mapping[str, Any]) -> dict[str, Any]:
-    return {
+def _planned_group_facts(group: Mapping[str, Any]) -> GroupToSwitch:
+    facts: GroupToSwitch = {
         "name": group["name"],
-        **{why: group[why] for why in _WHY_INCOMPLETE if why in group},
         "instances": [_planned_instance_facts(member) for member in group["members"]],
     }
+    if "written_off" in group:
+        facts["written_off"] = group["written_off"]
+    if "elsewhere" in group:
+        facts["elsewhere"] = group["elsewhere"]
+    if "unread" in group:
+        facts["unread"] = group["unread"]
+    return facts
 
 
-def _planned_instance_facts(member: Mapping[str, Any]) -> dict[str, Any]:
-    return {
+def _planned_instance_facts(member: Mapping[str, Any]) -> InstanceToSwitch:
+    facts: InstanceToSwitch = {
         "name": member["name"],
         "role": member["role"],
         "location": member["location"],
         "databases": [database["name"] for database in member["databases"]],
         "keys": member["keys"],
-        **_protector_remark(member.get("protector")),
     }
+    if remark := _protector_remark(member.get("protector")):
+        facts["protector"] = remark
+    return facts
 
 
 FACTS: Final = (

@@ -29,6 +29,8 @@ from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
 from drengine.model.lineage import SHARED_KEY, empty_backup_warning, is_restorable, lineage_of
+from drengine.model.shapes.hsm_facts import DeliveredBlob, SourceHsm, TargetHsm
+from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
 from drengine.model.traits import Trait
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, SQL_KEYS, Rule, RuleContext, rule_of
@@ -45,7 +47,7 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks a rebuild if the source HSM is soft-deleted, or still exists. If the input
     # `written_off` names an existing HSM as lost, that only warns, unless the HSM has a second
     # region and still responds. A state that can't be read warns, too.
-    source = facts["source-hsm"]
+    source: SourceHsm = facts["source-hsm"]
     rule, name = "source-not-recoverable", source["name"]
     if ctx.own_work.has_acted("practice.create"):
         return (ok(rule, f"{name} is the practice HSM that this run has created"),)
@@ -110,7 +112,7 @@ def describe_silent_source(facts: JsonObject) -> str:
     """Return a sentence on a source whose region doesn't respond; empty if it does."""
     if not (facts.get("source-unknown") or {}).get("from_inventory"):
         return ""
-    source = facts["source-hsm"]
+    source: SourceHsm = facts["source-hsm"]
     return (
         f"{source['name']} can't be read, because {source['location']} doesn't respond. A person"
         " has stated that it is lost; Azure hasn't confirmed that. Its state is shown as the"
@@ -123,7 +125,8 @@ def describe_unknown_source(facts: JsonObject) -> str:
     why = (facts.get("source-unknown") or {}).get("why")
     if not why:
         return ""
-    return f"whether {facts['source-hsm']['name']} exists or is soft-deleted is not known: {why}"
+    source: SourceHsm = facts["source-hsm"]
+    return f"whether {source['name']} exists or is soft-deleted is not known: {why}"
 
 
 def _plan_recovery_command(name: str, ctx: RuleContext) -> str:
@@ -140,7 +143,8 @@ def hsm_provisioned(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The new HSM is ready and waits for a domain."""
     # Blocks until the target exists and is provisioned. Its activation isn't checked.
     del ctx
-    target, rule = facts["target-hsm"], "hsm-provisioned"
+    target: TargetHsm = facts["target-hsm"]
+    rule = "hsm-provisioned"
     if target["exists"] and target["provisioned"]:
         return (ok(rule, f"{target['name']} is provisioned at {target['uri']}"),)
     state = "is not provisioned yet" if target["exists"] else "does not exist"
@@ -151,7 +155,8 @@ def hsm_active(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM has a security domain."""
     # Blocks unless the target exists and is activated.
     del ctx
-    target, rule = facts["target-hsm"], "hsm-active"
+    target: TargetHsm = facts["target-hsm"]
+    rule = "hsm-active"
     if target["exists"] and target["activation"] == "Active":
         return (ok(rule, f"{target['name']} is active"),)
     return (block(rule, f"{target['name']} is {target.get('activation', 'absent')}"),)
@@ -161,7 +166,8 @@ def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The HSM that is checked from day to day is alive."""
     # Blocks unless the source HSM exists and is active, also if its state can't be read.
     del ctx
-    source, rule = facts["source-hsm"], "source-active"
+    source: SourceHsm = facts["source-hsm"]
+    rule = "source-active"
     if source["exists"] and source["activation"] == "Active":
         return (ok(rule, f"{source['name']} is active"),)
     if unknown := describe_unknown_source(facts):
@@ -189,7 +195,7 @@ def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     """K09: a target that will hold a protector needs purge protection; a drill must not have it."""
     # Purge protection is needed unless `protects_sql` is false and the plan has no consumers. Its
     # absence then blocks, as does a missing target. Having it without need only warns.
-    target = facts["target-hsm"]
+    target: TargetHsm = facts["target-hsm"]
     if not target["exists"]:
         text = f"{target['name']} was not found, so its purge protection can't be checked"
         advice = command(
@@ -278,7 +284,8 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks if the backup folder is not one that may be restored for the source HSM, is empty, has
     # changed since the plan, or holds external keys. `listing` is the folder as it is now, and
     # `planned` what the plan recorded. `UNLISTED` means that this machine couldn't list it.
-    listing, planned = facts["backup-folder"], ctx.plan["backup"]
+    listing: FolderListing = facts["backup-folder"]
+    planned = ctx.plan["backup"]
     source = str(ctx.inputs["source_hsm"])
     if not is_restorable(source, str(listing["folder"]), lineage_of(planned)):
         text = f"folder {listing['folder']} is not a backup of {source}, whose folders are named"
@@ -341,13 +348,13 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     return tuple(findings)
 
 
-def _was_listed_twice(listing: Mapping[str, Any], planned: Mapping[str, Any]) -> bool:
+def _was_listed_twice(listing: FolderListing, planned: Mapping[str, Any]) -> bool:
     """Whether the backup folder was listed both for the plan and now, so that a change shows."""
     return not listing.get(UNLISTED) and not planned.get(UNLISTED)
 
 
 def _listing_findings(
-    source: str, listing: Mapping[str, Any], planned: Mapping[str, Any]
+    source: str, listing: FolderListing, planned: Mapping[str, Any]
 ) -> list[Finding]:
     """Warn if a backup folder wasn't listed, may have no keys, or is archived; else return OK.
 
@@ -454,7 +461,8 @@ def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
     """RPO: how much is lost between the backup and the incident."""
     # Reports how much older the backup is than the incident. Warns if that exceeds the input
     # `rpo_ms`, is unknown, or is negative. Never blocks.
-    backup_ms = facts["backup-folder"]["taken_at_ms"]
+    listing: FolderListing = facts["backup-folder"]
+    backup_ms = listing["taken_at_ms"]
     incident_ms = instant_ms(ctx.inputs.get("incident_at"))
     if not isinstance(backup_ms, int) or incident_ms is None:
         return (warn("RPO", "the backup's age is not known"),)
@@ -491,7 +499,8 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks if the target has any key. If the input `overwrite` names the target, it only warns.
     if ctx.own_work.has_finished("hsm.restore"):
         return (ok("H03", RESTORE_IS_DONE),)
-    names = facts["target-keys"]["names"]
+    target_keys: TargetKeyNames = facts["target-keys"]
+    names = target_keys["names"]
     overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:
         return (ok("H03", "the target holds no key"),)
@@ -513,7 +522,8 @@ def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
     # ceremony that created it. Warns of a missing transcript, of custodians' keys that were used on
     # one machine (`combine`), of unsigned contributions, and of deviations. Never blocks.
     del ctx
-    ceremony, rule = facts["restore-blob"].get("made") or {}, "CEREMONY"
+    blob: DeliveredBlob = facts["restore-blob"]
+    ceremony, rule = blob.get("made") or {}, "CEREMONY"
     if not ceremony.get("transcript"):
         if ceremony:
             message = (
@@ -551,7 +561,7 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Blocks if this run has no backup of the target, or its folder is empty. A folder that this
     # machine can't list only warns.
     del ctx
-    listing = facts["target-backup"]
+    listing: FolderListing = facts["target-backup"]
     if listing.get(UNLISTED):
         return (_unlisted_restore_point(listing),)
     if not listing["blobs"]:
@@ -559,7 +569,7 @@ def target_backed_up(facts: JsonObject, ctx: RuleContext) -> Findings:
     return (ok("H02", f"{listing['folder']} holds {format_count(listing['blobs'], 'blob')}"),)
 
 
-def _unlisted_restore_point(listing: Mapping[str, Any]) -> Finding:
+def _unlisted_restore_point(listing: FolderListing) -> Finding:
     """Return the finding of H02 for a backup of the target that this machine can't list."""
     advice = "Only the HSM's backup job, which succeeded, shows that it was written."
     return warn("H02", unlisted_text(str(listing["folder"])), advice)

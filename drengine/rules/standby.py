@@ -17,6 +17,14 @@ from drengine.model.findings import (
     warn,
 )
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.hsm_facts import SourceHsm
+from drengine.model.shapes.standby_facts import (
+    CatchUp,
+    RefreshChanges,
+    StandbyConsumers,
+    StandbyPlace,
+    TakeoverStandby,
+)
 from drengine.model.standby import StandbyState
 from drengine.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of
 from drengine.rules.hsm import describe_silent_source, describe_unknown_source
@@ -36,7 +44,8 @@ def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
     # The input `against` says which loss the standby is for: `region` or `hsm`. Blocks on another
     # value, and on a standby against `region` in the source's own region. Warns of consumers that
     # can't use an HSM in another region (`left_behind`).
-    place, rule = facts["standby-place"], "standby-place"
+    place: StandbyPlace = facts["standby-place"]
+    rule = "standby-place"
     loss = str(ctx.inputs["against"]).lower()
     source, source_region = place["source"], place["source_location"]
     standby_region = place["location"]
@@ -58,10 +67,10 @@ def standby_place(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"Against the loss of the HSM alone, plan with location={source_region or 'REGION'}"
         )
     if left_behind := place["left_behind"]:
-        text += ". Left behind, as they take only an HSM of their own region: "
+        text += ". These consumers need an HSM in their own region, and can't use it: "
         return (warn(rule, text + format_names(left_behind), advice),)
     if unread := place["unread"]:
-        text += f". Who would be left behind is not known: {unread[0]}"
+        text += f". Not all consumers could be checked: {unread[0]}"
         return (warn(rule, text, advice),)
     return (ok(rule, f"{text}; no known consumer is left behind"),)
 
@@ -110,7 +119,8 @@ def refresh_changes(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Warns of what a refresh would carry over from the production HSM to its standby: removed key
     # versions, versions that allow less than before, and new administrators. Never blocks.
     del ctx
-    changes, rule = facts["refresh-changes"], "refresh-changes"
+    changes: RefreshChanges = facts["refresh-changes"]
+    rule = "refresh-changes"
     source, standby = changes["source"], changes["target"]
     if changes["unread"]:
         text = f"the keys of {source} and {standby} can't be compared: {changes['unread']}"
@@ -141,7 +151,8 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     # A catch-up restores a backup of the lost HSM into its standby before the takeover. Blocks if
     # the target isn't that HSM's standby, or has newer keys than the backup: by the time of its
     # last refresh, or by the versions' creation times (`younger`). The times are UTC text.
-    standby, rule = facts["catch-up"], "catch-up-allowed"
+    standby: CatchUp = facts["catch-up"]
+    rule = "catch-up-allowed"
     name, source, backup_at = standby["standby"], standby["source"], standby["backup_at"]
     if not standby["exists"]:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
@@ -179,7 +190,8 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
 def standby_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
     """Nothing takes its key from the standby; an approval accepts what could not be read."""
     # Blocks a restore into the standby if a consumer uses it. Unchecked scopes only warn.
-    search, rule = facts["standby-users"], "standby-unused"
+    search: StandbyConsumers = facts["standby-users"]
+    rule = "standby-unused"
     name = ctx.inputs["target_hsm"]
     if users := search["users"]:
         advice = command(
@@ -199,7 +211,8 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Checked before a takeover. Blocks unless the target exists, is the standby of the lost HSM or
     # of an HSM that the lost one had replaced (`of_predecessor`), is active, has purge protection,
     # and was refreshed at least once. Key versions created since that refresh only warn.
-    standby, rule = facts["standby"], "standby-ready"
+    standby: TakeoverStandby = facts["standby"]
+    rule = "standby-ready"
     name, source = standby["name"], standby["source"]
     if not standby["exists"]:
         text = f"{name} does not exist in {ctx.inputs['resource_group']}"
@@ -232,7 +245,7 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
         count = format_count(len(younger), "key version is", "key versions are")
         text = f"{count} younger than the standby's keys: {names}"
         advice = command(
-            "What needs them stays without a key. If a backup has them, restore it into the standby"
+            "Consumers that need them get no key. If a backup has them, restore it into the standby"
             " first, because that is refused once anything uses it: drengine explain"
             " mhsm-standby-catch-up"
         )
@@ -271,7 +284,8 @@ def standby_responds(facts: JsonObject, ctx: RuleContext) -> Findings:
 def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
     """A takeover is for a lost HSM: one that lives, or can be undeleted, may need none."""
     # Warns if the HSM to be replaced is soft-deleted, still exists, or can't be read. Never blocks.
-    source, rule = facts["source-hsm"], "standby-needed"
+    source: SourceHsm = facts["source-hsm"]
+    rule = "standby-needed"
     if deleted := source["soft_deleted"]:
         text = f"{source['name']} is only soft-deleted, until {deleted['scheduled_purge_date']}"
         advice = command(

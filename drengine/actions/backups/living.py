@@ -56,6 +56,11 @@ from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationSt
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.shapes.backup import PlannedBackup
+from drengine.model.shapes.restore_facts import (
+    RollbackConsumers,
+    RollbackDifference,
+    RollbackEffects,
+)
 from drengine.model.times import instant_ms, utc_seconds, utc_text
 
 _AT_ONCE: Final = 24
@@ -190,7 +195,7 @@ def _read_restore_from_journal(past: PastRun, hsm: str) -> dict[str, Any]:
     }
 
 
-async def observe_restore_effects(ctx: StepContext) -> dict[str, Any]:
+async def observe_restore_effects(ctx: StepContext) -> RollbackEffects:
     """Read what the HSM has now, and which keys it would lose and regain with the earlier backup.
 
     A backup can't be read. All that is known is that none of its keys is newer than the backup,
@@ -203,7 +208,7 @@ async def observe_restore_effects(ctx: StepContext) -> dict[str, Any]:
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
     planned: Mapping[str, Any] = ctx.plan.get("backup") or {}
-    facts: dict[str, Any] = {
+    facts: RollbackEffects = {
         "name": ctx.target.name,
         "exists": live is not None,
         "activation": live.activation_status if live else "",
@@ -213,15 +218,15 @@ async def observe_restore_effects(ctx: StepContext) -> dict[str, Any]:
         "restored_at": planned.get("restored_at", ""),
     }
     if trace.why_unknown:
-        return facts | {"unknown": trace.why_unknown}
+        return {**facts, "unknown": trace.why_unknown}
     if live is None or live.activation_status != "Active":
         return facts
     try:
-        return facts | await _describe_difference(ctx)
+        return {**facts, **await _describe_difference(ctx)}
     except AzureError as error:
         if error.transient:
             raise
-        return facts | {"unread": error.message}
+        return {**facts, "unread": error.message}
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,7 +279,7 @@ async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
     return _KeyDifference(current, in_backup, is_complete, lost)
 
 
-async def _describe_difference(ctx: StepContext) -> dict[str, Any]:
+async def _describe_difference(ctx: StepContext) -> RollbackDifference:
     """Return the facts on which keys and protectors the restore would remove or bring back.
 
     `lost_protectors` are the protectors whose key version it would remove. `unsure_protectors` are
@@ -301,7 +306,7 @@ async def _describe_difference(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_earlier_users(ctx: StepContext) -> dict[str, Any]:
+async def observe_earlier_users(ctx: StepContext) -> RollbackConsumers:
     """Find the consumers of the key versions that restoring the earlier backup would remove.
 
     `users` names them, `gaps` has the scopes that couldn't be checked, and `partly_lost` the keys

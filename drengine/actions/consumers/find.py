@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.key_use.key_users import find_users, with_roles_of
@@ -38,6 +38,12 @@ from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.known_inputs import as_names
+from drengine.model.shapes.consumer_facts import (
+    ConsumerKeys,
+    ConsumerLeft,
+    ConsumersToSwitch,
+    ConsumerToSwitch,
+)
 from drengine.model.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
 from drengine.model.shapes.recovery import PlannedChanges
 from drengine.model.tasks import ManualTask, task_id
@@ -324,10 +330,10 @@ def key_on(uri: str, host: str) -> str:
         return f"https://{host}/keys/KEY"
 
 
-async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
+async def observe_planned_consumers(ctx: StepContext) -> ConsumersToSwitch:
     """List the consumers that the plan switches, in order, and those that it leaves to people."""
     planned = ctx.plan["consumers"]
-    switched = [
+    switched: list[ConsumerToSwitch] = [
         {
             "name": consumer["name"],
             "kind": kind_of(consumer["type"]).title,
@@ -338,7 +344,7 @@ async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
         }
         for consumer in planned["switched"]
     ]
-    people = [
+    people: list[ConsumerLeft] = [
         {"name": consumer["name"], "kind": consumer["kind"], "why": consumer["why"]}
         for consumer in planned["people"]
     ]
@@ -350,7 +356,7 @@ async def observe_planned_consumers(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
+async def observe_consumer_keys(ctx: StepContext) -> ConsumerKeys:
     """Check that the target HSM has a usable copy of the key of each consumer to be switched.
 
     `missing` maps each key and its problem to the names of its consumers. It is also empty if the
@@ -358,7 +364,7 @@ async def observe_consumer_keys(ctx: StepContext) -> dict[str, Any]:
     """
     to_switch = ctx.plan["consumers"]["switched"]
     hsm = await ctx.cloud.hsms.find(ctx.target.name)
-    facts: dict[str, Any] = {
+    facts: ConsumerKeys = {
         "target": ctx.target.name,
         "is_source": ctx.target.host == ctx.source.host,
         "activation": hsm.activation_status if hsm else "",

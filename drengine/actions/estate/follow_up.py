@@ -44,6 +44,7 @@ from drengine.model.key_state import Cause, count_with_key
 from drengine.model.known_inputs import KnownValues, as_names, given_object
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 from drengine.model.run import StepStatus
+from drengine.model.shapes.follow_up_facts import ChangesToMake, WaivedItem
 from drengine.model.shapes.recovery import (
     AcceptedItem,
     ChangedKinds,
@@ -236,7 +237,7 @@ def _find_waiting_for_region(
     return [planned_change for planned_change in planned if planned_change["item"] in waiting]
 
 
-async def observe_changes(ctx: StepContext) -> dict[str, Any]:
+async def observe_changes(ctx: StepContext) -> ChangesToMake:
     """List what the run will restore or replace, and what it leaves to people, from the plan."""
     planned: Any = ctx.plan["changes"]
     changes = []
@@ -247,13 +248,17 @@ async def observe_changes(ctx: StepContext) -> dict[str, Any]:
         f"{with_item_id(change['what'], change)}: {change['why']}"
         for change in planned["by_people"]
     ]
-    facts = {"hsm": ctx.inputs["target_hsm"], "changes": changes, "left_to_people": manual}
+    facts: ChangesToMake = {
+        "hsm": ctx.inputs["target_hsm"],
+        "changes": changes,
+        "left_to_people": manual,
+    }
     if "new" in planned:
         facts["new"] = planned["new"]
     return facts
 
 
-async def observe_accepted(ctx: StepContext) -> list[dict[str, str]]:
+async def observe_accepted(ctx: StepContext) -> list[WaivedItem]:
     """List the items that the plan accepts as missing; they don't count against the protection."""
     planned: Any = ctx.plan["changes"]
     return [

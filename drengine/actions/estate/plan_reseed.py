@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, PastRun, StepContext
 from drengine.actions.estate.reseed import find_refusals
@@ -41,6 +41,7 @@ from drengine.model.keep_known import last_read_at
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.resources import Change, Next
 from drengine.model.run import StepState
+from drengine.model.shapes.follow_up_facts import GroupPolicy, GroupToReseed
 from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.shapes.network import PlannedNetwork
 from drengine.model.shapes.reseed import PlannedReseed
@@ -507,20 +508,20 @@ async def _plan_group(
     return to_reseed, True
 
 
-async def observe_reseed(ctx: StepContext) -> list[dict[str, Any]]:
+async def observe_reseed(ctx: StepContext) -> list[GroupToReseed]:
     """List the failover groups that the run will create, and the databases that it will drop.
 
     This is the plan's list, which the run's own requests don't change. Each drop checks Azure.
     """
     groups = []
     for pair in due_groups(ctx):
-        group: dict[str, Any] = {
+        group: GroupToReseed = {
             "failover_group": pair.id,
             "primary": pair.primary,
             "secondary": pair.secondary,
             "drop": [pair.copy_id(name) for name in pair.copies],
             "delete_group_first": pair.replaces,
-            "policy": pair.policy,
+            "policy": cast("GroupPolicy", pair.policy),
         }
         if pair.discards_writes:
             group["discards_writes"] = True

@@ -229,7 +229,9 @@ async def observe_abandoned(ctx: StepContext) -> HsmToAdopt:
         return {}
     hsm = await target_hsm(ctx)
     if hsm is None:
-        return {**abandoned, "name": ctx.target.name, "problems": ["it does not exist any more"]}
+        missing: HsmToAdopt = {"name": ctx.target.name, "problems": ["it does not exist any more"]}
+        missing.update(abandoned)
+        return missing
     problems = await _hsm_problems(ctx, abandoned, hsm)
     if hsm.tags.get(RUN_TAG) not in (abandoned["run"], ctx.root):
         problems.append(f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}")

@@ -15,7 +15,7 @@ from drengine.actions.hsm.adopt import ADOPT, AdoptHsm
 from drengine.actions.key_use.key_users import find_users, with_roles_of
 from drengine.actions.key_use.losing import users_of_lost
 from drengine.actions.key_use.stopped_instances import stopped_task
-from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import RUN_TAG, is_same_time
 from drengine.actions.lookup.target_keys import why_unusable
@@ -30,7 +30,9 @@ from drengine.model.follow_up import protect_command
 from drengine.model.gather import each, gather
 from drengine.model.ids import region_key
 from drengine.model.shapes.groups import PlannedFailover, PlannedGroup
+from drengine.model.shapes.hsm_facts import FailbackTarget
 from drengine.model.shapes.placement import OriginalHsm
+from drengine.model.shapes.restore_facts import AffectedConsumers
 from drengine.model.standby import standby_of
 from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms
@@ -77,7 +79,7 @@ def _has_member_in(region: str, group: PlannedGroup) -> bool:
     return region_key(region) in regions
 
 
-async def observe_original(ctx: StepContext) -> dict[str, Any]:
+async def observe_original(ctx: StepContext) -> FailbackTarget:
     """Read the HSM to fail back to, and why it can't be the target. Its keys are not read.
 
     `planned` says whether it existed when the plan was made, and `alive` whether it exists now.
@@ -93,8 +95,8 @@ async def observe_original(ctx: StepContext) -> dict[str, Any]:
     if live and planned["alive"]:
         existing_hsms.append(live)
         problems = _original_problems(ctx, planned, live)
-    soft_deleted = deleted.to_json() if deleted else None
-    facts = {
+    soft_deleted = describe_deletion(deleted)
+    facts: FailbackTarget = {
         "name": ctx.target.name,
         "source": ctx.source.name,
         "planned": planned["alive"],
@@ -108,7 +110,7 @@ async def observe_original(ctx: StepContext) -> dict[str, Any]:
         "identities": {hsm.name: list(hsm.identities) for hsm in existing_hsms},
     }
     if live:
-        facts.update(location=live.location, id=live.id)
+        facts["location"], facts["id"] = live.location, live.id
     if trace.why_unknown:
         facts["unknown"] = trace.why_unknown
     return facts
@@ -184,7 +186,7 @@ async def observe_key_difference(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_target_users(ctx: StepContext) -> dict[str, Any]:
+async def observe_target_users(ctx: StepContext) -> AffectedConsumers:
     """Find the consumers of the key versions that the restore would remove or make unusable.
 
     These are the target's versions that the source lacks, and its usable ones that are unusable on

@@ -26,7 +26,7 @@ from drengine.actions.action import (
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
 from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
-from drengine.actions.lookup.find_hsm import find_hsm
+from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
 from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
@@ -35,6 +35,7 @@ from drengine.model.cloud import DeletedHsm, HsmResource, HsmTrace, Operation
 from drengine.model.findings import Finding, block, ok, warn
 from drengine.model.ids import group_of, is_same_id, part_of_id
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.hsm_facts import HsmToUndelete
 from drengine.model.shapes.placement import PlannedUndelete
 from drengine.model.times import HOUR_MS, instant_ms, utc_text
 from drengine.shell import command, subscription_option
@@ -120,7 +121,7 @@ async def _who_deleted(ctx: StepContext, deleted: DeletedHsm) -> tuple[str, str]
         return "", error.message
 
 
-async def observe_deleted(ctx: StepContext) -> dict[str, Any]:
+async def observe_deleted(ctx: StepContext) -> HsmToUndelete:
     """Read whether the HSM is soft-deleted or active again, until when, and who deleted it.
 
     An HSM is undeleted into its resource group. `lost_group` names that group if it is gone too.
@@ -128,16 +129,16 @@ async def observe_deleted(ctx: StepContext) -> dict[str, Any]:
     trace = await _trace_target(ctx)
     live, deleted = trace.live, trace.deleted
     planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
-    facts = {
+    facts: HsmToUndelete = {
         "name": ctx.target.name,
-        "soft_deleted": deleted.to_json() if deleted else None,
+        "soft_deleted": describe_deletion(deleted),
         "deleted_by": planned.get("deleted_by", ""),
         "lost_group": await _lost_resource_group(ctx, deleted) if deleted else "",
         "state": "",
         "activation": "",
     }
     if live:
-        facts.update(state=live.provisioning_state, activation=live.activation_status)
+        facts["state"], facts["activation"] = live.provisioning_state, live.activation_status
     if trace.why_unknown:
         facts["unknown"] = trace.why_unknown
     return facts

@@ -36,6 +36,7 @@ from drengine.model.gather import each
 from drengine.model.ids import part_of_id
 from drengine.model.key_users import InstanceWithKeys, KeyUsers, key_and_version
 from drengine.model.lineage import Lineage, lineage_of
+from drengine.model.shapes.restore_facts import AffectedConsumers, StrandedConsumer
 from drengine.model.stopped import is_stopped, start_command
 
 
@@ -205,7 +206,7 @@ async def users_of_lost(
     hsm: NamedHsm,
     all_versions: Mapping[tuple[str, str], KeyVersion],
     lost: Collection[tuple[str, str]],
-) -> dict[str, Any]:
+) -> AffectedConsumers:
     """Find the consumers that would be left without a key if the HSM lost the versions in `lost`.
 
     `users` names them, and `gaps` describes what may hide others. `stranded`, if present, lists the
@@ -252,7 +253,7 @@ async def users_of_lost(
         for consumer in on_predecessors.of_key(name, lost_of_key).consumers:
             if not _waits_for_restore(consumer, present):
                 stranded[consumer.id] = consumer
-    facts: dict[str, Any] = {"users": sorted(users), "gaps": sorted(gaps)}
+    facts: AffectedConsumers = {"users": sorted(users), "gaps": sorted(gaps)}
     if stranded:
         facts["stranded"] = describe_stranded(ctx, hsm, stranded.values())
     return facts
@@ -378,9 +379,9 @@ async def _list_lost_predecessors(
 
 def describe_stranded(
     ctx: StepContext, hsm: NamedHsm, consumers: Iterable[Consumer]
-) -> list[dict[str, str]]:
+) -> list[StrandedConsumer]:
     """Return each consumer's name, its lost HSM, and the command that switches it to `hsm`."""
-    entries = []
+    entries: list[StrandedConsumer] = []
     for consumer in sorted(consumers, key=lambda consumer: consumer.id.lower()):
         _, _, key = consumer.key_uri.partition("/keys/")
         switch = change_command(consumer, f"{hsm.uri}keys/{key or 'KEY'}", ctx.where.subscription)

@@ -48,6 +48,7 @@ from drengine.model.ids import part_of_id
 from drengine.model.key_properties import KeyProperties, KeyReplacement, is_unfit_for, properties_of
 from drengine.model.key_users import KeyUsers, gap_text, key_and_version
 from drengine.model.lineage import LINEAGE, Lineage, lineage_of
+from drengine.model.shapes.key_facts import KeyGaps, VersionsToRetire
 from drengine.model.shapes.retiring import (
     KeyLink,
     PlannedRetirement,
@@ -443,10 +444,10 @@ async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> ConsumerLoss
     return ConsumerLosses(sorted(name for names in by_server for name in names), sorted(unread))
 
 
-async def observe_retiring(ctx: StepContext) -> dict[str, Any]:
+async def observe_retiring(ctx: StepContext) -> VersionsToRetire:
     """Which versions does the plan retire, and where were they linked when it was made?"""
     plan = ctx.plan["retiring"]
-    facts = {
+    facts: VersionsToRetire = {
         "key": plan["key"],
         "whole": plan["whole"],
         "versions": [version["version"] for version in plan["versions"]],
@@ -467,7 +468,7 @@ async def observe_new_version(ctx: StepContext) -> KeyReplacement | None:
     return replacement
 
 
-async def observe_gaps(ctx: StepContext) -> dict[str, Any]:
+async def observe_gaps(ctx: StepContext) -> KeyGaps:
     """Return as `gaps` the scopes that couldn't be checked, and may hide a consumer of the key.
 
     An approval accepts exactly these. If the plan retires no key, they are the scopes for all keys

@@ -8,7 +8,8 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
-from drengine.model.cloud import HsmTrace
+from drengine.model.cloud import DeletedHsm, HsmTrace
+from drengine.model.shapes.hsm_facts import SoftDeletion
 
 TIMEOUT_SECONDS: Final = 30.0
 """How long an HSM or a container may take to respond."""
@@ -45,3 +46,17 @@ async def responds(cloud: Cloud, uri: str) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+def describe_deletion(deleted: DeletedHsm | None) -> SoftDeletion | None:
+    """Return a soft-deleted HSM as the facts of gates have it; None if there is none."""
+    if deleted is None:
+        return None
+    return {
+        "name": deleted.name,
+        "location": deleted.location,
+        "deletion_date": deleted.deletion_date,
+        "scheduled_purge_date": deleted.scheduled_purge_date,
+        "purge_protection": deleted.purge_protection,
+        "hsm_id": deleted.hsm_id,
+    }

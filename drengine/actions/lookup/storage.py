@@ -25,6 +25,7 @@ from drengine.model.ids import region_key
 from drengine.model.runbook import RunClass
 from drengine.model.secret import USER_DELEGATION, Secret
 from drengine.model.shapes.backup import BackupListing, PlannedBackup
+from drengine.model.shapes.restore_facts import FolderListing
 from drengine.model.times import DAY_MS, HOUR_MS, utc_seconds, utc_text
 from drengine.shell import command
 
@@ -270,7 +271,7 @@ async def only_hsm_reaches(ctx: StepContext, error: AzureError, lost_region: str
     )
 
 
-async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
+async def folder_facts(ctx: StepContext, folder: str) -> FolderListing:
     """Return the blob count, size, digest and time of a backup folder.
 
     If the storage firewall blocks this machine but the HSM may pass it, return only name and time,
@@ -281,11 +282,11 @@ async def folder_facts(ctx: StepContext, folder: str) -> dict[str, Any]:
         Waiting: the run's SAS has expired.
     """
     try:
-        return dict(facts_of_folder(folder, await folder_blobs(ctx, folder)))
+        return facts_of_folder(folder, await folder_blobs(ctx, folder))
     except AzureError as error:
         if not await only_hsm_reaches(ctx, error):
             raise
-        return dict(unlisted_facts(folder))
+        return unlisted_facts(folder)
 
 
 async def folder_blobs(ctx: StepContext, folder: str) -> Sequence[BlobItem]:

@@ -45,6 +45,7 @@ from drengine.model.ids import region_key
 from drengine.model.known_inputs import KnownValues
 from drengine.model.resources import Change, Next
 from drengine.model.run import PROVED_BY_USE, StepStatus
+from drengine.model.shapes.region_facts import RegionExtension
 from drengine.model.shapes.regions import SecondRegion
 from drengine.model.standby import MONTHLY_COST
 from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
@@ -60,7 +61,7 @@ _TEAM: Final = "HSM administrator"
 _WRITE_PERMISSION: Final = "Microsoft.KeyVault/managedHSMs/write"
 
 
-async def observe_extension(ctx: StepContext) -> dict[str, Any]:
+async def observe_extension(ctx: StepContext) -> RegionExtension:
     """Read whether the HSM can be extended to the region, and which regions it already has.
 
     If the HSM isn't found, the result only says whether it is soft-deleted. `offered` is also True
@@ -68,14 +69,15 @@ async def observe_extension(ctx: StepContext) -> dict[str, Any]:
     """
     hsm = await ctx.cloud.hsms.find(ctx.target.name)
     region = region_key(str(ctx.inputs["second_region"]))
-    facts: dict[str, Any] = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
+    facts: RegionExtension = {"name": ctx.target.name, "region": region, "exists": hsm is not None}
     if hsm is None:
         deleted, _ = await try_read(ctx.cloud.hsms.deleted())
-        return facts | {"is_deleted": find_named(deleted or (), ctx.target.name) is not None}
+        return {**facts, "is_deleted": find_named(deleted or (), ctx.target.name) is not None}
     offer, _ = await try_read(ctx.cloud.subscription.hsm_offer())
     geographies, _ = await try_read(ctx.cloud.subscription.geographies())
     primary = region_key(hsm.location)
-    return facts | {
+    return {
+        **facts,
         "activation": hsm.activation_status,
         "primary": primary,
         "regions": list(hsm.regions),

@@ -17,6 +17,7 @@ from drengine.model.cloud import FailoverGroup
 from drengine.model.gather import each
 from drengine.model.ids import region_key
 from drengine.model.shapes.groups import GroupMember, PlannedGroup, RegionFailover, StoppedInstance
+from drengine.model.shapes.region_facts import GroupFailover, LostWithRegion
 from drengine.model.shapes.regions import RegionLoss
 
 
@@ -88,7 +89,7 @@ async def _read_hsm_regions(ctx: StepContext, name: str) -> list[str]:
     return sorted({region_key(hsm.location), *hsm.regions}) if hsm else []
 
 
-async def observe_lost_region(ctx: StepContext) -> dict[str, Any]:
+async def observe_lost_region(ctx: StepContext) -> LostWithRegion:
     """Return the instances that were lost with the region, and the regions of the HSM."""
     return {
         "region": ctx.plan["lost"]["region"],
@@ -120,14 +121,14 @@ async def check_hsm_responds(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
     return {"answers": True, "why": ""}
 
 
-async def observe_failovers(ctx: StepContext) -> list[dict[str, Any]]:
+async def observe_failovers(ctx: StepContext) -> list[GroupFailover]:
     """Return which groups fail over, from where to where, and whether they may lose data."""
     failovers = []
     for group in ctx.plan["lost"]["failovers"]:
         members = group["members"]
         former = [member["name"] for member in members if not _is_in(group["to"], member)]
         databases = {database["name"] for member in members for database in member["databases"]}
-        failover = {
+        failover: GroupFailover = {
             "group": group["name"],
             "from": former,
             "to": group["to"],

@@ -17,6 +17,7 @@ from drengine.installation import template_folder
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
+from drengine.model.shapes.consumer_facts import EkmServers
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.model.traits import Trait
 from drengine.shell import command
@@ -128,7 +129,7 @@ class Repoint(Action):
         )
 
 
-async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
+async def observe_sqlservers(ctx: StepContext) -> EkmServers:
     """Return the instances that are to use the HSM, and which of their keys the HSM lacks.
 
     `activation` is empty if the HSM isn't found. `missing_keys` is also empty if the HSM isn't
@@ -138,7 +139,7 @@ async def observe_sqlservers(ctx: StepContext) -> dict[str, Any]:
     planned = ctx.plan["sqlservers"]
     instances = [*planned["first"], *planned["then"]]
     hsm = await ctx.cloud.hsms.find(ctx.source.name)
-    facts: dict[str, Any] = {
+    facts: EkmServers = {
         "hsm": ctx.source.name,
         "activation": hsm.activation_status if hsm else "",
         "instances": [

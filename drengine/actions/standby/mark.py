@@ -40,6 +40,7 @@ from drengine.model.findings import block, ok, warn
 from drengine.model.ids import region_key
 from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
 from drengine.model.shapes.standby import PlannedStandby
+from drengine.model.shapes.standby_facts import StandbyPlace, TakeoverStandby
 from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
 from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms, utc_seconds
@@ -148,14 +149,14 @@ _OTHER_SUBSCRIPTION_HINT: Final = (
 )
 
 
-async def observe_standby(ctx: StepContext) -> dict[str, Any]:
+async def observe_standby(ctx: StepContext) -> TakeoverStandby:
     """Read the standby that is to take over: its tags, region, activation and purge protection.
 
     `younger_keys` are the inventory's key versions that were created after the standby's last
     refresh, as [name, version].
     """
     hsm = await target_hsm(ctx)
-    facts: dict[str, Any] = {
+    facts: TakeoverStandby = {
         "name": ctx.target.name,
         "source": ctx.source.name,
         "exists": hsm is not None,
@@ -190,7 +191,7 @@ async def observe_standby_answer(ctx: StepContext) -> dict[str, Any]:
     return {"standby": ctx.target.name, **await check_hsm_responds(ctx, ctx.target)}
 
 
-async def observe_place(ctx: StepContext) -> dict[str, Any]:
+async def observe_place(ctx: StepContext) -> StandbyPlace:
     """Read the regions of the HSM and of its planned standby, and search for its consumers.
 
     `left_behind` names those that need an HSM in their own region, and so can't use the standby.

@@ -59,6 +59,7 @@ from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory
 from drengine.model.key_users import KeyUsers
 from drengine.model.run import NOT_NEEDED, StepStatus
+from drengine.model.shapes.standby_facts import RefreshChanges, StandbyConsumers
 from drengine.model.standby import Standby, StandbyState, standby_of
 from drengine.model.times import HOUR_MS, instant_ms, utc_seconds, utc_text
 
@@ -114,7 +115,7 @@ async def observe_refresh(ctx: StepContext) -> dict[str, Any]:
     }
 
 
-async def observe_standby_users(ctx: StepContext) -> dict[str, list[str]]:
+async def observe_standby_users(ctx: StepContext) -> StandbyConsumers:
     """Return the names of the standby's consumers, and the scopes that could not be searched."""
     users = await standby_users(ctx)
     return {"users": sorted(users.names), "unread": list(users.unread)}
@@ -157,7 +158,7 @@ async def standby_users(ctx: StepContext) -> KeyUsers:
     )
 
 
-async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
+async def observe_refresh_changes(ctx: StepContext) -> RefreshChanges:
     """Read what the production HSM lost since the last refresh, and who became an administrator.
 
     The standby still shows the state of the production HSM at that time. `vanished` are the key
@@ -165,10 +166,17 @@ async def observe_refresh_changes(ctx: StepContext) -> dict[str, Any]:
     HSM can't be read, `unread` says why, and these entries and `administrators` are absent.
     """
     difference, users = await gather(observe_key_difference(ctx), observe_standby_users(ctx))
-    facts = {name: difference[name] for name in ("source", "target", "unread")}
+    facts: RefreshChanges = {
+        "source": difference["source"],
+        "target": difference["target"],
+        "unread": difference["unread"],
+    }
     # An approval is bound to these facts, and they are read again right before the restore. The
     # entries are absent when they are empty, so that approvals of earlier versions stay valid.
-    facts |= {f"standby_{name}": names for name, names in users.items() if names}
+    if users["users"]:
+        facts["standby_users"] = users["users"]
+    if users["unread"]:
+        facts["standby_unread"] = users["unread"]
     if difference["unread"]:
         return facts
     added = {

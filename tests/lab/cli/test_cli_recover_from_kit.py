@@ -189,6 +189,9 @@ def test_the_description_of_the_domain_is_enough_to_rebuild_adopt_and_protect(si
     marked = {gate["step"]: gate["context"]["unsigned"] for gate in site.gates}
     assert [mark["name"] for mark in marked["declare"]] == ["firewall public access"]
     assert [mark["kind"] for mark in marked["approve-restore"]] == ["new", "new-role"]
+    (restore, *_) = (gate for gate in site.gates if gate["step"] == "approve-restore")
+    kinds = {known["kind"] for known in restore["context"]["names"]}
+    assert {"operator", "backup-identity", "consumer"} <= kinds
     secret = ("--passphrase", "env:PASS")
     site.do("people", *kit, "--export", "people")
     run = run_id_of(plan["digest"])

@@ -27,11 +27,14 @@ from drengine.model.shapes.standby_facts import (
     StandbyPlace,
     TakeoverStandby,
 )
+from drengine.model.times import utc_text
 
 
 def describe_backup(fact: FolderListing) -> Iterator[str]:
     """Yield when a backup was taken, and whether its files could be checked."""
-    yield f"The backup {fact['folder']} was taken at {format_time(fact['taken_at'])}."
+    taken_ms = fact.get("taken_at_ms")  # the first release has no `taken_at`
+    taken_at = utc_text(taken_ms) if taken_ms else fact.get("taken_at", "")
+    yield f"The backup {fact['folder']} was taken at {format_time(taken_at)}."
     if fact.get("unlisted"):
         yield "Its files were not checked: the storage firewall blocks the operator's machine."
     elif fact.get("blobs") == 0:
