@@ -191,7 +191,7 @@ def test_the_description_of_the_domain_is_enough_to_rebuild_adopt_and_protect(si
     assert [mark["kind"] for mark in marked["approve-restore"]] == ["new", "new-role"]
     (restore, *_) = (gate for gate in site.gates if gate["step"] == "approve-restore")
     kinds = {known["kind"] for known in restore["context"]["names"]}
-    assert {"operator", "backup-identity", "consumer"} <= kinds
+    assert {"backup-identity", "consumer"} <= kinds  # the operator has its roles through a group
     secret = ("--passphrase", "env:PASS")
     site.do("people", *kit, "--export", "people")
     run = run_id_of(plan["digest"])

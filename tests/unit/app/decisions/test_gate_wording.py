@@ -8,6 +8,7 @@ import json
 import re
 import shlex
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.gate_facts import (
@@ -35,9 +36,11 @@ from support.gate_facts import (
 )
 
 from drengine.app.decisions.prose.wording import FACTS
-from drengine.engine.principal_names import list_consumer_identities
+from drengine.engine.principal_names import find_principal_names, list_consumer_identities
 from drengine.model.findings import ANNOUNCES, PRINCIPALS, ok, warn
 from drengine.model.hsm_roles import ADMINISTRATOR
+from drengine.model.known import KIT, SignedEstate
+from drengine.model.plan import CloudIdentity
 
 REPLAY = Path(__file__).parents[3] / "replay"
 LOOKUP = "To look up the principals in Microsoft Entra ID: "
@@ -223,6 +226,26 @@ def test_the_administrators_of_a_new_hsm_and_the_principals_of_a_warning_are_nam
         f"- {STRANGER}",
     )
     assert looked_up(lines) == [STRANGER]
+
+
+def test_a_request_gets_the_most_reliable_name_of_each_principal_that_it_mentions():
+    impostors = [{"name": "files", "principals": [OPERATOR, PAYROLL, SQL_IDENTITY, STRANGER]}]
+    plan = SimpleNamespace(
+        cloud=CloudIdentity("AzureCloud", "t", "s", OPERATOR),
+        summary={KIT: SignedEstate("kit", 1, (), {"payroll": PAYROLL.upper()}).to_json()},
+    )
+    store = SimpleNamespace(get_object=lambda _: json.dumps({"consumers": impostors}))
+    state = SimpleNamespace(first_record={"inputs": {"inventory": {"sha256": "1"}}})
+    run = SimpleNamespace(
+        env=SimpleNamespace(plan=plan, store=store),
+        chain=SimpleNamespace(state=state),
+        runbook=SimpleNamespace(name_of=str),
+    )
+    assert find_principal_names(run, [OPERATOR, {"roles": [PAYROLL, SQL_IDENTITY]}], ()) == [
+        {"id": OPERATOR, "kind": "operator", "name": ""},
+        {"id": PAYROLL, "kind": "application", "name": "payroll"},
+        {"id": SQL_IDENTITY, "kind": "consumer", "name": "files"},
+    ]
 
 
 def test_an_inventory_names_the_identities_of_its_consumers():
