@@ -33,7 +33,7 @@ EXCEPTIONS = {
         "model/catalogue.py": "commands and manual tasks are part of the runbook format",
         "runbook/needed_outputs.py": "says which outputs need --set, without loading the actions",
         "app/plans/follow_up.py": "finds the proof of the keys in a recovery's journal",
-        "app/decisions/prose/wording.py": "the approver's sentences about what an action grants",
+        "app/decisions/prose/context.py": "the approver's sentences about what an action grants",
         "app/plans/routine.py": "lists the changes that a routine run may make",
         "app/status/copy_left.py": "the hint about an HSM that a clean-up action has yet to purge",
         "evidence/controls/predicates.py": "finds the evidence that a restore wrote",

@@ -163,12 +163,12 @@ class BackUpHsm(OfOneHsm):
         warning.
         """
         folder = str(ctx.outputs[ctx.step].get("folder", ""))
-        contents = await folder_facts(with_writable_container(ctx), folder) if folder else {}
+        contents = await folder_facts(with_writable_container(ctx), folder) if folder else None
         outputs = {"folder": folder, "taken_ms": _taken_ms(ctx.outputs[ctx.step]) or ctx.now_ms}
-        if contents.get(UNLISTED):
+        if contents and contents.get(UNLISTED):
             advice = "Only the HSM's backup job, which succeeded, shows that it was written."
             return Verified((warn("target-backup", unlisted_text(folder), advice),), outputs)
-        if not contents.get("blobs"):
+        if not contents or not contents.get("blobs"):
             why = f"folder {folder!r} holds no blob"
             return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
         blobs = format_count(contents["blobs"], "blob")
