@@ -49,6 +49,7 @@ from drengine.lab import commands
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
 from drengine.model.canonical import Json
+from drengine.model.database_status import is_out_of_service
 from drengine.model.facts import EvidenceFacts
 from drengine.model.findings import format_count
 from drengine.model.ids import RunId
@@ -658,12 +659,13 @@ def _is_over(view: RunView) -> bool:
 
 
 def databases_of(inventory: Path) -> list[tuple[str, str]]:
-    """Return host and name of every database in an inventory."""
+    """Return host and name of an inventory's databases, except restoring and offline ones."""
     doc: Inventory = json.loads(inventory.read_bytes())
     return [
         (str(instance["fqdn"]), str(database["name"]))
         for instance in doc["instances"]
         for database in instance["databases"]
+        if not is_out_of_service(database["status"])
     ]
 
 

@@ -50,6 +50,7 @@ from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Permissions, Repeat
 from drengine.model.cloud import KeyLoss, Operation, OperationState, OperationStatus
+from drengine.model.database_status import is_inaccessible, is_online
 from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
 from drengine.model.follow_up import ALL_KNOWN, FAILOVER_GROUPS, protect_command
 from drengine.model.gather import each, gather
@@ -134,14 +135,14 @@ def inaccessible_before_incident(ctx: StepContext, group: Mapping[str, Any]) -> 
         ]
     if not (taken_ms and incident_ms and taken_ms < incident_ms):
         return frozenset()
-    if all(status != "Online" for _, _, status in recorded):
+    if not any(is_online(status) for _, _, status in recorded):
         # An inventory without any online database was taken during the outage, whatever its time.
         return frozenset()
     member_id = str(group["members"][0]["id"]).lower()
     return frozenset(
         name
         for instance_id, name, status in recorded
-        if instance_id == member_id and status == "Inaccessible"
+        if instance_id == member_id and is_inaccessible(status)
     )
 
 

@@ -284,7 +284,11 @@ def create_group(tx: Tx, requested: dict[str, Any]) -> state.Doc | SqlRefusal:
     protector_key = state.protector_key(tx, secondary_key, secondary)
     if protector_key:
         uri_by_thumbprint[protector_key["thumbprint"]] = protector_key["resolved_uri"]
-    databases = state.databases(tx, primary_key)
+    databases = [
+        (key, database)
+        for key, database in state.databases(tx, primary_key)
+        if database["status"] not in ("Restoring", "Offline")  # these are not seeded
+    ]
     blocked = _check_databases_accessible(tx, primary_key)
     if blocked is not None:
         return blocked

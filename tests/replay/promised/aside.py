@@ -124,7 +124,11 @@ def tell_everything(story: Story, runbooks: Path, *, at_the_gate: Callable[[], o
     to_the_gate(story)
     at_the_gate()
     keep_custody(story)
+    # The closing inventory's record has more members if something can't be read.
+    refusal = ("kind=status", "status=403", "code=AuthorizationFailed", "count=0")
+    story.operator.json("lab", "fault", "add", *refusal, "path=.*/diagnosticSettings")
     to_the_end(story)
+    story.operator.json("lab", "fault", "clear")
     found_anew(story)
     learn(story, decide_otherwise(story))
     bring_elsewhere(story)
