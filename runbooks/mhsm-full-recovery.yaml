@@ -326,7 +326,7 @@ steps:
         - target-is-ours  # this run created or adopted the target
         - H05             # the backup storage is usable
       after: [H02]  # the target has been backed up
-    expected: {duration: 30s, source: "recorded: 8 to 11 s with few keys; usually not needed"}
+    expected: {duration: 30s, source: "recorded: 8 to 46 s with few keys; usually not needed"}
 
   - id: restore
     title: Restore the source's backup

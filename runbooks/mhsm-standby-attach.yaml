@@ -97,7 +97,7 @@ steps:
     action: standby.backup
     with: {only_if_old: true}
     guards: {after: [H02]}
-    expected: {duration: 5s, source: "recorded: 8 to 11 s with few keys; usually not needed"}
+    expected: {duration: 5s, source: "recorded: 8 to 46 s with few keys; usually not needed"}
 
   - id: restore
     title: Restore the backup into the standby
@@ -108,7 +108,7 @@ steps:
     guards:
       before: [standby-attachable, refresh-allowed, H02]
       after: [access]
-    expected: {duration: 5m, source: "recorded: 7 to 47 s with few keys; grows with the keys"}
+    expected: {duration: 5m, source: "recorded: 7 to 48 s with few keys; grows with the keys"}
 
   - id: prove-copy
     title: Test each key on both HSMs

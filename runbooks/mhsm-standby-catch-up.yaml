@@ -104,7 +104,7 @@ steps:
     action: standby.backup
     with: {only_if_old: true}
     guards: {before: [catch-up-allowed], after: [H02]}
-    expected: {duration: 5s, source: "recorded: 8 to 11 s with few keys; usually not needed"}
+    expected: {duration: 5s, source: "recorded: 8 to 46 s with few keys; usually not needed"}
 
   - id: restore
     title: Restore the backup into the standby

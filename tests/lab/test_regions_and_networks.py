@@ -105,7 +105,7 @@ def restore(lab: Any) -> None:
     for method, path, body in (("POST", "backup", token), ("PUT", "restore", wanted)):
         status, headers, answer = lab.call(method, f"{URL}/{path}?api-version=7.5", body)
         assert status == 202, answer
-        commands.set_clock(lab.home, advance_seconds=40)
+        commands.set_clock(lab.home, advance_seconds=50)
         poll = headers["azure-asyncoperation"]
         until(lambda poll=poll: lab.call("GET", poll)[2]["status"] == "Succeeded")
 

@@ -29,6 +29,11 @@ _PRIMARY: Final = InstanceSpec("sqlmi-a", REGION, ("orders",), KEY)
 WITH_GROUP: Final = replace(
     SMALL, standalone=(), groups=(GroupSpec("contoso-fog", _PRIMARY, "sqlmi-b", "northeurope"),)
 )
+WITH_GROUP_ELSEWHERE: Final = replace(
+    WITH_GROUP,
+    groups=(replace(WITH_GROUP.groups[0], primary=replace(_PRIMARY, location="uksouth")),),
+)
+"""A takeover fails no group over, so its primary must survive."""
 WITH_CONSUMERS: Final = replace(
     SMALL,
     disk_encryption_sets=(ConsumerSpec("disks", REGION, KEY),),
@@ -291,13 +296,9 @@ SCENARIOS: Final = (
         "region-takeover",
         LOST_REGION,
         TAKEOVER,
-        WITH_GROUP,
+        WITH_GROUP_ELSEWHERE,
         settings=SHORT_HANG,
-        inputs={
-            "written_off": SOURCE,
-            "written_off_instances": [_PRIMARY.name],
-            "write_off_reason": "its region is lost",
-        },
+        inputs={"written_off": SOURCE},
         loss=lose_region_with_standby,
         is_crossed=True,
     ),
