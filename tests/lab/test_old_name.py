@@ -7,6 +7,8 @@ import json
 from pathlib import Path
 
 import pytest
+from campaigns.plays.play import QUICK
+from campaigns.plays.scenarios import WITH_GROUP
 
 from drengine.drills import drill
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, Situation
@@ -35,7 +37,8 @@ def test_an_hsm_is_recovered_under_its_old_name_and_the_databases_find_their_key
 
     monkeypatch.setattr(drill, "_Stage", Watched)
     watching = drill.DrillDisplay(print, lambda *_: contextlib.nullcontext(lambda *_: None))
-    ended = drill.run_drill(drill.DrillRequest(tmp_path / "evidence"), watching)
+    request = drill.DrillRequest(tmp_path / "evidence", estate=WITH_GROUP, settings=QUICK)
+    ended = drill.run_drill(request, watching)
     assert (ended.exit_code, ended.verdict, ended.problems) == (0, "recovered", ())
     assert [sent.count(effect) for effect in ("hsm.create", "hsm.restore")] == [1, 1]
     assert "sql.protector.set" not in sent

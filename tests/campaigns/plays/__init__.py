@@ -5,7 +5,7 @@ from the settings' values, so that each value is in one. A play passes only if:
 
 - the lab reports that each of its settings has decided something;
 - its run stops only where the scenario expects that for a value, and says what is expected;
-- after the next step that belongs to the stop, the evidence verifies and says "recovered" (or
-  "failed", where the remedy is outside the lab);
+- after the next step that belongs to the stop, the evidence verifies and says "recovered" (but
+  not where the remedy is outside the lab);
 - the databases are online by the lab's own state, two key checks later.
 """

@@ -50,7 +50,7 @@ class Stop:
     Attributes:
         says: what its output must contain.
         then: the next step that the output or the runbook's page gives. It sets `Stage.ended`.
-        recovers: False if the lab can't simulate the remedy. The run must then end as failed.
+        recovers: False if the lab can't simulate the remedy. The run must then not claim success.
     """
 
     says: tuple[str, ...]

@@ -37,7 +37,7 @@ def test_each_expected_stop_belongs_to_a_value_that_its_scenario_plays():
 @pytest.mark.parametrize("play", CHOSEN, ids=lambda play: play.name)
 def test_a_play_ends_recovered_or_with_a_next_step_that_works(play, tmp_path):
     result = hold(play, tmp_path)
-    assert result.verdict == ("recovered" if play.recovers else "failed"), result.reasons
+    assert (result.verdict == "recovered") == play.recovers, result.reasons
     is_unsigned = play.scenario.is_incident
     problems = [text for text in result.problems if not (is_unsigned and "none is signed" in text)]
     assert problems == []

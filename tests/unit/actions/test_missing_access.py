@@ -36,7 +36,7 @@ def hsm_with(version, *roles):
     )
 
 
-def fail_revalidation(hsm, group=GROUP):
+def fail_revalidation(hsm, group=GROUP, source="target"):
     protector = SimpleNamespace(uri="https://target.managedhsm.azure.net/keys/tde/v2")
     sql = SimpleNamespace(
         protector=AsyncMock(return_value=protector),
@@ -44,7 +44,12 @@ def fail_revalidation(hsm, group=GROUP):
     )
     poll = AsyncMock(return_value=OperationStatus(OperationState.FAILED, detail="refused"))
     cloud = SimpleNamespace(sql=sql, hsm=hsm, operations=SimpleNamespace(poll=poll))
-    ctx = context(cloud, values={"group": group}, before={"instance": "/mi-new"})
+    ctx = context(
+        cloud,
+        values={"group": group},
+        before={"instance": "/mi-new"},
+        inputs={"source_hsm": source},
+    )
     return asyncio.run(REEVALUATE.poll(ctx, Operation(OperationKind.ARM, "https://job", "1")))
 
 
@@ -69,6 +74,12 @@ def test_a_key_version_that_is_newer_than_the_backup_is_named_with_its_instances
 def test_nothing_is_added_unless_something_is_known_to_be_missing(hsm):
     status = fail_revalidation(hsm)
     assert (status.detail, status.hint) == ("refused", "")
+
+
+def test_under_a_new_name_the_hint_says_that_sql_may_refuse_the_key():
+    status = fail_revalidation(hsm_with("v2", ROLE), source="source")
+    assert status.detail == "refused"
+    assert "drengine recover --input target_hsm=source" in status.hint
 
 
 @pytest.mark.parametrize(
