@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, cast
+from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.cached_reads import without_cached_responses
@@ -313,8 +313,7 @@ async def _find_signs_of_empty(
     with suppress(TimeoutError):
         async with asyncio.timeout(_DOUBT_SECONDS):
             relatives = await _source_relatives(ctx, inventory)
-            signs = await why_may_be_empty(ctx.cloud, target, folder, relatives)
-            return cast("EmptyBackupSigns", signs) if signs else None
+            return await why_may_be_empty(ctx.cloud, target, folder, relatives)
     return None
 
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from drengine.model.backup_folders import folder_time_ms, is_folder_of
 from drengine.model.inventory import LineageEntry
+from drengine.model.shapes.backup import EmptyBackupSigns
 from drengine.model.standby import OF_TAG, REFRESHED_TAG
 from drengine.model.times import instant_ms, utc_seconds
 
@@ -299,13 +300,8 @@ def relative_of(
     return next((relative for relative in relatives if is_folder_of(relative.name, folder)), None)
 
 
-def empty_backup_warning(hsm: str, folder: str, doubt: Mapping[str, str]) -> tuple[str, str]:
-    """Return the warning and the advice for a backup that may be from before its HSM had keys.
-
-    Parameters:
-        doubt: the result of `why_may_be_empty`. `why` and `evidence` are the reasons, `relative` is
-            another HSM with the same keys, and `instead` is a larger backup of it, or empty.
-    """
+def empty_backup_warning(hsm: str, folder: str, doubt: EmptyBackupSigns) -> tuple[str, str]:
+    """Return the warning and the advice for a backup that may be from before its HSM had keys."""
     text = f"BACKUP MAY BE EMPTY: {folder} may be the restore point from before {hsm} got its keys."
     text += f" {doubt['why']}, and {doubt['evidence']}"
     if doubt["instead"]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterable, Sequence
+from typing import Final
 
 from drengine.actions.action import (
     StepContext,
@@ -16,6 +16,7 @@ from drengine.model.cloud import (
     Instance,
     InstanceKey,
 )
+from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.shell import command
 
 PRIMARY, SECONDARY = "Primary", "Secondary"
@@ -37,7 +38,7 @@ def is_among(instance: object, names: Iterable[object] | None) -> bool:
     return not named.isdisjoint({str(instance).lower(), short_name(instance).lower()})
 
 
-def as_instance(member: Mapping[str, Any]) -> Instance:
+def as_instance(member: GroupMember) -> Instance:
     """Return a member of a planned group as the `Instance` that the SQL port takes."""
     return Instance(
         id=str(member["id"]),
@@ -51,7 +52,7 @@ def as_instance(member: Mapping[str, Any]) -> Instance:
     )
 
 
-async def read_roles(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
+async def read_roles(ctx: StepContext, group: PlannedGroup) -> dict[str, str]:
     """Return "Primary" and "Secondary" -> instance id for a planned group, as Azure has it now.
 
     An instance without a failover group is the primary, and nothing is read.
@@ -101,7 +102,7 @@ async def instance_of(ctx: StepContext) -> str | None:
     return (await roles_for_writes(ctx, ctx.values["group"])).get(str(ctx.values["role"]))
 
 
-async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
+async def roles_for_writes(ctx: StepContext, group: PlannedGroup) -> dict[str, str]:
     """Return role -> instance id. If the failover group is gone, use the roles first read.
 
     Azure removes the group if key access is restored after the auto-heal deadline, even in the
@@ -121,7 +122,7 @@ async def roles_for_writes(ctx: StepContext, group: Mapping[str, Any]) -> dict[s
 
 
 def _primary_and_secondary(
-    group: FailoverGroup, member: Mapping[str, Any], members: Sequence[Mapping[str, Any]]
+    group: FailoverGroup, member: GroupMember, members: Sequence[GroupMember]
 ) -> tuple[str, str]:
     """Return the ids of (primary, secondary), as the region of `member` reports the group.
 

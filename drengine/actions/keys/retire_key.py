@@ -59,6 +59,7 @@ from drengine.model.cloud import Operation, OperationState, OperationStatus
 from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
 from drengine.model.gather import AT_ONCE, each, send_each
 from drengine.model.read_tasks import tasks_in
+from drengine.model.shapes.retiring import KeyLink, RetiringOnStandby
 from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.shell import command
 
@@ -85,8 +86,8 @@ _REFUSED: Final = "refused_by"
 
 
 async def _find_rows(
-    ctx: StepContext, planned: Sequence[JsonObject], *, linked: bool
-) -> dict[int, JsonObject]:
+    ctx: StepContext, planned: Sequence[KeyLink], *, linked: bool
+) -> dict[int, KeyLink]:
     """Return the planned key links that exist now if `linked` is true, or else the missing ones.
 
     A row is one key's link on one instance. The result is keyed by the row's index in `planned`.
@@ -108,7 +109,7 @@ async def _find_rows(
     return rows
 
 
-def _standby_rows(ctx: StepContext) -> list[JsonObject]:
+def _standby_rows(ctx: StepContext) -> list[KeyLink]:
     """Return the planned links of instances to the standby HSMs' copies of the retiring key."""
     return [row for standby in _planned_standbys(ctx) for row in standby["rows"]]
 
@@ -119,7 +120,7 @@ def _refused_by(ctx: StepContext) -> Sequence[str]:
 
 
 async def _change_rows(
-    ctx: StepContext, rows: Iterable[JsonObject], *, links: bool, may_refuse: bool = False
+    ctx: StepContext, rows: Iterable[KeyLink], *, links: bool, may_refuse: bool = False
 ) -> Operation | JsonObject:
     """Link the keys in `rows` to their instances if `links` is true, or else unlink them.
 
@@ -130,7 +131,7 @@ async def _change_rows(
     Raises:
         DrError: an instance refused, or did not respond. The others have had their requests.
     """
-    by_instance: dict[str, list[JsonObject]] = {}
+    by_instance: dict[str, list[KeyLink]] = {}
     for row in rows:
         by_instance.setdefault(row["instance"], []).append(row)
 
@@ -169,10 +170,10 @@ class ChangeLinks(Action):
     links: bool = False
     of_standbys: bool = False
 
-    def _planned_rows(self, ctx: StepContext) -> Sequence[JsonObject]:
+    def _planned_rows(self, ctx: StepContext) -> Sequence[KeyLink]:
         return _standby_rows(ctx) if self.of_standbys else ctx.plan["retiring"]["rows"]
 
-    async def _pending_rows(self, ctx: StepContext) -> dict[int, JsonObject]:
+    async def _pending_rows(self, ctx: StepContext) -> dict[int, KeyLink]:
         """Return the planned key links that this action has yet to create or remove, by index."""
         rows = await _find_rows(ctx, self._planned_rows(ctx), linked=not self.links)
         refused_by = _refused_by(ctx)
@@ -212,7 +213,7 @@ class ChangeLinks(Action):
         return status
 
     def _leave_to_people(
-        self, ctx: StepContext, pending: Mapping[int, JsonObject], refused_by: set[str]
+        self, ctx: StepContext, pending: Mapping[int, KeyLink], refused_by: set[str]
     ) -> Verified:
         """Warn of the links that these instances didn't change, and go on with the others."""
         left = [index for index, row in pending.items() if row["instance"] in refused_by]
@@ -568,17 +569,17 @@ class DeleteKey(Action):
         return command("az keyvault key delete --hsm-name {} -n {}", ctx.target.name, name)
 
 
-def _planned_standbys(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def _planned_standbys(ctx: StepContext) -> Sequence[RetiringOnStandby]:
     """Return the standbys of the plan. A plan from an earlier release names none."""
     return ctx.plan["retiring"].get("standbys") or ()
 
 
-def _standbys_to_change(ctx: StepContext) -> list[Mapping[str, Any]]:
+def _standbys_to_change(ctx: StepContext) -> list[RetiringOnStandby]:
     """Return the standbys on which the run retires versions."""
     return [standby for standby in _planned_standbys(ctx) if standby["versions"]]
 
 
-def _retiring_on(ctx: StepContext, standby: Mapping[str, Any]) -> RetiringVersions:
+def _retiring_on(ctx: StepContext, standby: RetiringOnStandby) -> RetiringVersions:
     """Return the versions that the plan retires on a standby."""
     return RetiringVersions(
         hsm=NamedHsm(standby["name"], ctx.where.hsm_suffix),
@@ -589,7 +590,7 @@ def _retiring_on(ctx: StepContext, standby: Mapping[str, Any]) -> RetiringVersio
     )
 
 
-async def _enabled_versions(ctx: StepContext, standby: Mapping[str, Any]) -> list[str] | None:
+async def _enabled_versions(ctx: StepContext, standby: RetiringOnStandby) -> list[str] | None:
     """Return the retired versions that are enabled on a standby; None if it can't be read."""
     retiring = _retiring_on(ctx, standby)
     try:
@@ -606,7 +607,7 @@ async def observe_standby_use(ctx: StepContext) -> dict[str, Any]:
     couldn't be checked.
     """
 
-    async def of_standby(standby: Mapping[str, Any]) -> dict[str, Any]:
+    async def of_standby(standby: RetiringOnStandby) -> dict[str, Any]:
         retiring = _retiring_on(ctx, standby)
         users = await find_users(ctx.cloud, ctx.where, retiring.hsm.name)
         users = users.with_stopped_as_gaps()
@@ -616,7 +617,7 @@ async def observe_standby_use(ctx: StepContext) -> dict[str, Any]:
     return {"standbys": await each(of_standby, _standbys_to_change(ctx))}
 
 
-def _disable_command(ctx: StepContext, standby: Mapping[str, Any], versions: Sequence[str]) -> str:
+def _disable_command(ctx: StepContext, standby: RetiringOnStandby, versions: Sequence[str]) -> str:
     text = "az keyvault key set-attributes --hsm-name {} -n {} --version {} --enabled false"
     key = ctx.plan["retiring"]["key"]
     return " && ".join(command(text, standby["name"], key, version) for version in versions)
@@ -641,7 +642,7 @@ async def _find_standby_tasks(ctx: StepContext) -> list[ManualTask]:
 
 
 def _standby_tasks(
-    ctx: StepContext, standby: Mapping[str, Any], enabled: list[str] | None
+    ctx: StepContext, standby: RetiringOnStandby, enabled: list[str] | None
 ) -> Iterator[ManualTask]:
     """Yield the manual tasks that a key's retirement leaves for one standby HSM.
 
@@ -713,7 +714,7 @@ class DisableOnStandbys(Action):
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
         """Disable the retired versions on each standby, skipping those that can't be read."""
 
-        async def disable(standby: Mapping[str, Any]) -> None:
+        async def disable(standby: RetiringOnStandby) -> None:
             retiring = _retiring_on(ctx, standby)
             for version in await _enabled_versions(ctx, standby) or ():
                 await ctx.cloud.hsm(retiring.hsm.uri).enable_key(

@@ -34,6 +34,7 @@ from drengine.model.lineage import (
     succession,
 )
 from drengine.model.run import StepState
+from drengine.model.shapes.backup import EmptyBackupSigns
 from drengine.model.shapes.recovery import EarlierLoss
 from drengine.model.times import instant_ms
 
@@ -166,8 +167,8 @@ def may_predate_keys(hsm: str, folder: str, folders: Iterable[str], lineage: Lin
 
 async def why_may_be_empty(
     cloud: Cloud, place: StorageTarget, folder: str, relatives: Sequence[Relative]
-) -> dict[str, str]:
-    """Return why a backup may be from before its HSM got any keys; empty if nothing suggests it.
+) -> EmptyBackupSigns | None:
+    """Return why a backup may be from before its HSM got any keys; None if nothing suggests it.
 
     The signs are that it is older than the consumers' links to the HSM's keys, or less than half as
     large as a backup of one of the `relatives` (HSMs with the same key material). The result is for
@@ -177,7 +178,7 @@ async def why_may_be_empty(
     their date as that of the key, not of the link.
     """
     if not relatives:
-        return {}
+        return None
     taken_ms = folder_time_ms(folder) or 0
 
     async def read_size(backup: str) -> int:
@@ -205,7 +206,7 @@ async def why_may_be_empty(
         if relative.linked_ms <= relative.own_linked_ms and taken_ms < relative.own_linked_ms
     ]
     if not linked_first and 2 * own_size >= largest:
-        return {}
+        return None
 
     def rank(backup: str) -> tuple[bool, int]:
         # A relative can have an empty restore point, too. So backups from after its link win.

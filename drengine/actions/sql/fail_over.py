@@ -6,7 +6,6 @@ or may report an outdated role.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -38,6 +37,7 @@ from drengine.model.cloud import FailoverGroup, Operation, OperationState
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.ids import region_key
+from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.shell import command
 
 _INACCESSIBLE_CODE: Final = "ManagedInstanceContainsInaccessibleDatabases"
@@ -47,9 +47,7 @@ _ALREADY_PRIMARY_CODES: Final = frozenset(
 """Error codes with which Azure says that the region already has the primary."""
 
 
-async def read_group_in_region(
-    ctx: StepContext, group: Mapping[str, Any], region: str
-) -> FailoverGroup:
+async def read_group_in_region(ctx: StepContext, group: PlannedGroup, region: str) -> FailoverGroup:
     """Return a planned group's failover group as one region reports it now.
 
     Raises:
@@ -231,7 +229,7 @@ class FailOver(Action):
         return f"{text} --allow-data-loss" if ctx.values.get("data_loss") else text
 
 
-def _member_in(group: Mapping[str, Any], region: str) -> Mapping[str, Any]:
+def _member_in(group: PlannedGroup, region: str) -> GroupMember:
     """Return the member of a group that is in a region; empty if there is none."""
     members = (
         member for member in group["members"] if region_key(str(member["location"])) == region

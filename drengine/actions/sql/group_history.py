@@ -264,7 +264,7 @@ async def _do_roles_differ(
     return False
 
 
-async def former_roles(ctx: StepContext, group: Mapping[str, Any]) -> tuple[str, str]:
+async def former_roles(ctx: StepContext, group: PlannedGroup) -> tuple[str, str]:
     """Return the ids of the primary and the secondary of a planned failover group that is gone.
 
     These are the roles that the run or its plan read, unless the group was failed back since.
@@ -316,9 +316,7 @@ async def observe_group_history(ctx: StepContext) -> list[dict[str, Any]]:
     return [asdict(history) for history in histories]
 
 
-async def fail_back_hint(
-    ctx: StepContext, group: Mapping[str, Any], primary: str, code: str
-) -> str:
+async def fail_back_hint(ctx: StepContext, group: PlannedGroup, primary: str, code: str) -> str:
     """Return the command that fails a group back, if a failover may have broken a revalidation.
 
     The result is empty if failing back wouldn't help.

@@ -30,6 +30,7 @@ from drengine.model.gather import each, gather
 from drengine.model.key_validation import DENIED_CODES
 from drengine.model.records import with_excerpts
 from drengine.model.shapes.consumer_facts import LostAccess
+from drengine.model.shapes.groups import GroupMember
 from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
 
 _AT_ONCE: Final = 16
@@ -100,7 +101,7 @@ def _summarize_instance(
     }
 
 
-async def _read_instance(ctx: StepContext, member: Mapping[str, Any]) -> dict[str, Any]:
+async def _read_instance(ctx: StepContext, member: GroupMember) -> dict[str, Any]:
     """Return an instance's current state, with SQL's reasons for its inaccessible databases."""
     sql = ctx.cloud.sql
     instance = str(member["id"])

@@ -45,6 +45,7 @@ from drengine.model.outcome import LOSSES, Loss
 from drengine.model.records import expand_excerpts
 from drengine.model.resources import Change, Next, join_commands
 from drengine.model.retention import long_term
+from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.model.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.rules.key_access import EXPIRED
@@ -156,7 +157,7 @@ def _task_outputs(
 
 
 async def _members_with_current_roles(
-    ctx: StepContext, group: Mapping[str, Any]
+    ctx: StepContext, group: PlannedGroup
 ) -> list[Mapping[str, Any]]:
     """Return a planned group's members with their roles now: people may have failed it back.
 
@@ -198,7 +199,7 @@ async def lost_listener(ctx: StepContext, group: str, primary: str) -> LostListe
     return LostListener.of_group(group, name, instance.fqdn, is_serving=not inaccessible)
 
 
-async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_LostSetting]:
+async def _find_lost_group(ctx: StepContext, group: PlannedGroup) -> list[_LostSetting]:
     """Return the loss of a planned failover group that no longer exists.
 
     The result is empty if it still exists, and for a standalone instance.
@@ -215,7 +216,7 @@ async def _find_lost_group(ctx: StepContext, group: Mapping[str, Any]) -> list[_
 
 
 async def _find_groups_lost_before_plan(
-    ctx: StepContext, groups: Sequence[Mapping[str, Any]]
+    ctx: StepContext, groups: Sequence[PlannedGroup]
 ) -> list[_LostSetting]:
     """Return a loss for each failover group of the inventory that was gone before the plan.
 
@@ -322,7 +323,7 @@ async def _find_losses_unless_stopped(
     ctx: StepContext,
     recorded_by_id: Mapping[str, InstanceEntry],
     tags_before: Tags,
-    member: Mapping[str, Any],
+    member: GroupMember,
 ) -> list[_LostSetting] | None:
     """Return what an instance has lost; None if that can't be read because it is stopped."""
     try:
@@ -337,7 +338,7 @@ async def _find_instance_losses(
     ctx: StepContext,
     recorded_by_id: Mapping[str, InstanceEntry],
     tags_before: Tags,
-    member: Mapping[str, Any],
+    member: GroupMember,
 ) -> list[_LostSetting]:
     """Return the restore history, backup retention and tags that an instance's databases lost.
 
@@ -386,7 +387,7 @@ async def _find_instance_losses(
 
 
 async def _find_with_long_term_backups(
-    ctx: StepContext, member: Mapping[str, Any], unrecorded: Collection[str]
+    ctx: StepContext, member: GroupMember, unrecorded: Collection[str]
 ) -> list[str]:
     """Return those of an instance's databases in `unrecorded` that have long-term backups.
 
@@ -437,7 +438,7 @@ def _instant_ms_or_zero(text: str) -> int:
 
 
 def _describe_lost_history(
-    member: Mapping[str, Any], without_history: Sequence[Database]
+    member: GroupMember, without_history: Sequence[Database]
 ) -> Iterator[_LostSetting]:
     """Yield the loss of some databases' point-in-time restore history, if there are any."""
     if without_history:
@@ -499,7 +500,7 @@ async def _find_shortened_retention(
 
 
 def _describe_lost_retention(
-    member: Mapping[str, Any], databases: Sequence[str]
+    member: GroupMember, databases: Sequence[str]
 ) -> Iterator[_LostSetting]:
     """Yield the loss of some databases' long-term retention policy, if there are any."""
     if databases:
@@ -518,9 +519,7 @@ def _describe_lost_retention(
         yield _LostSetting(Loss.RETENTION, [f"{member['name']}/{name}" for name in databases], task)
 
 
-def _describe_lost_tags(
-    member: Mapping[str, Any], path: str, missing: Mapping[str, str]
-) -> _LostSetting:
+def _describe_lost_tags(member: GroupMember, path: str, missing: Mapping[str, str]) -> _LostSetting:
     """Return the loss of the `missing` tags of an instance or database, whose id is `path`."""
     identity = task_id("tag", path, *sorted(missing))
     tag = tag_command(path, missing)

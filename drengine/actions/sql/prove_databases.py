@@ -65,6 +65,7 @@ from drengine.model.known_inputs import as_names
 from drengine.model.outcome import NONE_EXPECTED, NOT_AWAITED, NOT_IN_PLAN, format_reseed_suffix
 from drengine.model.run import LEFT_OUT
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.shell import command
 
@@ -106,7 +107,7 @@ def _all_groups(ctx: StepContext) -> list[Mapping[str, Any]]:
     return [*ctx.values["groups"], *(ctx.values.get("late_groups") or ())]
 
 
-def _load_members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> tuple[_Member, ...]:
+def _load_members(groups: Sequence[PlannedGroup], inventory: Inventory) -> tuple[_Member, ...]:
     """Return every instance of the groups, combined with its entry in the inventory, if any."""
     recorded = {
         str(instance["id"]).lower(): instance for instance in inventory.get("instances") or ()
@@ -118,7 +119,7 @@ def _load_members(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> 
     )
 
 
-def _load_member(planned: Mapping[str, Any], recorded: InstanceEntry) -> _Member:
+def _load_member(planned: GroupMember, recorded: InstanceEntry) -> _Member:
     in_plan = planned.get("databases") or ()
     in_inventory = recorded.get("databases") or ()
     statuses = {str(database["name"]).lower(): str(database["status"]) for database in in_plan}
@@ -134,7 +135,7 @@ def _load_member(planned: Mapping[str, Any], recorded: InstanceEntry) -> _Member
     )
 
 
-def dropped_databases(groups: Sequence[Mapping[str, Any]], inventory: Inventory) -> list[str]:
+def dropped_databases(groups: Sequence[PlannedGroup], inventory: Inventory) -> list[str]:
     """Return the recorded databases that no member of their group had when the plan was made.
 
     Each is named `instance/database`. A group with an unreadable member is left out.
@@ -804,7 +805,7 @@ def _left_out_instances(ctx: StepContext) -> frozenset[str]:
     return frozenset(str(member["id"]).lower() for group in groups for member in group["members"])
 
 
-def _warn_of_written_off_partners(groups: Sequence[Mapping[str, Any]]) -> Findings:
+def _warn_of_written_off_partners(groups: Sequence[PlannedGroup]) -> Findings:
     """Warn of each instance whose partner in a failover group is written off."""
     findings = []
     for group in groups:

@@ -6,9 +6,9 @@ The backup container may be private, or may have lost its region. Nothing is cha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
@@ -30,6 +30,7 @@ from drengine.model.backup_folders import (
 from drengine.model.cloud import StorageTarget
 from drengine.model.gather import each, gather
 from drengine.model.lineage import Backups, Lineage, Relative
+from drengine.model.shapes.backup import EmptyBackupSigns
 from drengine.model.storage_survival import Survival, survival_of
 
 T = TypeVar("T")
@@ -67,7 +68,7 @@ class RestoreOptions:
     storage_identity: str
     target_hsm: str
     unread: Sequence[str]
-    doubt: Mapping[str, str] = field(default_factory=dict)
+    doubt: EmptyBackupSigns | None = None
     is_listed: bool = True
     writable: Sequence[str] = ()
     is_identity_confirmed: bool = True
@@ -119,13 +120,13 @@ async def read_restore_options(
         # A known identity may have a role that can't be read from here.
         identity = writer or next(iter(identities), "")
 
-    doubt: dict[str, str] = {}
+    doubt = None
     chosen = choose_backup(backups, began_ms).backup
     folders = (backup.folder for backup in backups)
     # The first backup of a rebuilt HSM may be from before the keys were restored into it.
     if chosen and may_predate_keys(name, chosen.folder, folders, lineage):
         comparing = why_may_be_empty(cloud, StorageTarget(container_url), chosen.folder, relatives)
-        doubt = await try_read(comparing, doubt, unread)
+        doubt = await try_read(comparing, None, unread)
     return RestoreOptions(
         container_url=container_url,
         backups=backups,
