@@ -48,6 +48,7 @@ from drengine.model.run import RunState, StepState
 from drengine.model.runbook import RunClass
 from drengine.model.secret import Secret
 from drengine.model.shapes.members import result_shape
+from drengine.model.shapes.plan import Discovered
 from drengine.model.traits import Trait
 from drengine.rules.contract import Rule, RuleContext
 from drengine.shell import command
@@ -187,7 +188,7 @@ class PastRun:
 
     state: RunState
     by_action: Mapping[str, StepState]
-    plan: JsonObject
+    plan: Discovered
     incident_at: str = ""
 
 

@@ -6,7 +6,6 @@ it contains no time of reading and no request id, and its lists are sorted.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, cast
 
@@ -46,7 +45,7 @@ from drengine.model.shapes.consumer_facts import (
     GroupToSwitch,
     InstanceToSwitch,
 )
-from drengine.model.shapes.groups import PlannedProtector
+from drengine.model.shapes.groups import GroupMember, PlannedGroup, PlannedProtector
 from drengine.model.shapes.hsm_facts import (
     DeliveredBlob,
     ExchangeKey,
@@ -55,6 +54,7 @@ from drengine.model.shapes.hsm_facts import (
     SourceHsm,
     TargetHsm,
 )
+from drengine.model.shapes.plan import backup_folder_of
 from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
@@ -297,8 +297,7 @@ async def observe_restore_blob(ctx: StepContext) -> DeliveredBlob:
 
 async def observe_backup(ctx: StepContext) -> FolderListing:
     """Return the facts of the planned backup folder, as it is in storage now."""
-    planned = ctx.plan.get("backup") or {}
-    folder = str(planned.get("folder") or ctx.values.get("folder") or "")
+    folder = str(backup_folder_of(ctx.plan) or ctx.values.get("folder") or "")
     return await folder_facts(ctx, folder)
 
 
@@ -310,7 +309,7 @@ async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
     """
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
-        if folder and folder != (ctx.plan.get("backup") or {}).get("folder"):
+        if folder and folder != backup_folder_of(ctx.plan):
             return dict(await folder_facts(with_writable_container(ctx), folder))
     return {"folder": "", "blobs": 0}
 
@@ -436,21 +435,22 @@ async def _instance_keys(ctx: StepContext, instance: str) -> dict[str, Any]:
     }
 
 
-def _step_group(ctx: StepContext) -> Mapping[str, Any]:
+def _step_group(ctx: StepContext) -> PlannedGroup:
     """Return the managed instances that a step works on, as a group with `name` and `members`.
 
     They come from the input or parameter `group`. During planning a step has no values, so the
     group of the plan's discovery `pair` is used.
     """
-    group: Mapping[str, Any] | None = ctx.inputs.get("group") or ctx.values.get("group")
-    return group or ctx.plan.get("pair", {})["group"]
+    group: PlannedGroup | None = ctx.inputs.get("group") or ctx.values.get("group")
+    # The facts read only the members that the group of a vault pair has, too.
+    return group or cast("PlannedGroup", ctx.plan["pair"]["group"])
 
 
 def _member_ids(ctx: StepContext) -> list[str]:
     return [str(member["id"]) for member in _step_group(ctx)["members"]]
 
 
-async def _roles_if_any(ctx: StepContext, group: Mapping[str, Any]) -> dict[str, str]:
+async def _roles_if_any(ctx: StepContext, group: PlannedGroup) -> dict[str, str]:
     """Return role -> instance id for a failover group; empty if the group no longer exists.
 
     Azure removes it if key access is restored after the auto-heal deadline (rule T02). Steps that
@@ -508,7 +508,7 @@ async def observe_planned(ctx: StepContext) -> PlannedCopy:
         "target": inputs.get("target_hsm"),
         "resource_group": inputs.get("resource_group"),
         "location": inputs.get("location"),
-        "backup": (ctx.plan.get("backup") or {}).get("folder"),
+        "backup": backup_folder_of(ctx.plan),
         "container": inputs.get("container_url"),
         "storage": str(storage),
     }
@@ -544,7 +544,7 @@ async def observe_planned_groups(ctx: StepContext) -> GroupsToSwitch:
     return facts
 
 
-def _planned_group_facts(group: Mapping[str, Any]) -> GroupToSwitch:
+def _planned_group_facts(group: PlannedGroup) -> GroupToSwitch:
     facts: GroupToSwitch = {
         "name": group["name"],
         "instances": [_planned_instance_facts(member) for member in group["members"]],
@@ -558,7 +558,7 @@ def _planned_group_facts(group: Mapping[str, Any]) -> GroupToSwitch:
     return facts
 
 
-def _planned_instance_facts(member: Mapping[str, Any]) -> InstanceToSwitch:
+def _planned_instance_facts(member: GroupMember) -> InstanceToSwitch:
     facts: InstanceToSwitch = {
         "name": member["name"],
         "role": member["role"],

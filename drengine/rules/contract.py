@@ -14,6 +14,7 @@ from drengine.model.known import SignedEstate
 from drengine.model.own_work import OwnWork
 from drengine.model.plan import CloudIdentity
 from drengine.model.runbook import RunClass, Step
+from drengine.model.shapes.plan import Discovered
 
 DOCS: Final = "https://learn.microsoft.com/azure/"
 RECOVERY: Final = f"{DOCS}key-vault/managed-hsm/disaster-recovery-guide"
@@ -60,7 +61,7 @@ class RuleContext:
     where: CloudIdentity
     values: JsonObject = field(default_factory=dict)
     inputs: JsonObject = field(default_factory=dict)
-    plan: JsonObject = field(default_factory=dict)
+    plan: Discovered = field(default_factory=Discovered)
     outputs: Mapping[str, JsonObject] = field(default_factory=dict)
     steps: Sequence[Step] = ()
     signed: SignedEstate = field(default_factory=SignedEstate)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import (
@@ -29,6 +28,7 @@ from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_USER
 from drengine.model.ids import is_same_id, region_key
 from drengine.model.inventory import RoleEntry, SecurityDomainEntry
 from drengine.model.lineage import SHARED_KEY, empty_backup_warning, is_restorable, lineage_of
+from drengine.model.shapes.backup import PlannedBackup
 from drengine.model.shapes.hsm_facts import DeliveredBlob, SourceHsm, TargetHsm
 from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
 from drengine.model.times import DAY_MS, instant_ms, utc_seconds
@@ -205,7 +205,8 @@ def purge_protection_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             target["name"],
         )
         return (block("K09", text, advice),)
-    has_consumers = (ctx.plan.get("consumers") or {}).get("exist")
+    consumers = ctx.plan.get("consumers")
+    has_consumers = consumers and consumers.get("exist")
     needs_protection = ctx.inputs.get("protects_sql", True) or has_consumers
     if not needs_protection:
         if target["purge_protection"]:
@@ -232,7 +233,7 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     # than the quorum. A missing record, or another file with the same custodians, warns.
     recorded: SecurityDomainEntry | None = facts["inventory"].get("security_domain")
     rule = "H01"
-    domain: Mapping[str, Any] = ctx.plan["domain"]
+    domain = ctx.plan["domain"]
     findings: list[Finding] = []
     if not recorded:
         if facts["inventory"]:
@@ -348,14 +349,12 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     return tuple(findings)
 
 
-def _was_listed_twice(listing: FolderListing, planned: Mapping[str, Any]) -> bool:
+def _was_listed_twice(listing: FolderListing, planned: PlannedBackup) -> bool:
     """Whether the backup folder was listed both for the plan and now, so that a change shows."""
     return not listing.get(UNLISTED) and not planned.get(UNLISTED)
 
 
-def _listing_findings(
-    source: str, listing: FolderListing, planned: Mapping[str, Any]
-) -> list[Finding]:
+def _listing_findings(source: str, listing: FolderListing, planned: PlannedBackup) -> list[Finding]:
     """Warn if a backup folder wasn't listed, may have no keys, or is archived; else return OK.
 
     `listing` is the folder as it is now, and `planned` what the plan recorded. The caller, rule
@@ -390,7 +389,7 @@ def _listing_findings(
     ]
 
 
-def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings:
+def _backup_origin_warnings(source: str, planned: PlannedBackup) -> Findings:
     """Warn if the planned backup is of another HSM, or is a restore point that a person named.
 
     A restore point is the backup that was taken of an HSM before a restore into it. A predecessor
@@ -413,7 +412,7 @@ def _backup_origin_warnings(source: str, planned: Mapping[str, Any]) -> Findings
     return ()
 
 
-def _small_backup_warnings(planned: Mapping[str, Any]) -> Findings:
+def _small_backup_warnings(planned: PlannedBackup) -> Findings:
     """Warn of the newest backups that are so small that they may be incomplete."""
     # `broken_off` are those backups. The plan may have chosen one of them, or an older one.
     folders = planned.get("broken_off")
@@ -431,7 +430,7 @@ def _small_backup_warnings(planned: Mapping[str, Any]) -> Findings:
     return (warn("H04", f"{text}; the one before, {chosen}, is taken", advice),)
 
 
-def _recent_backup_warnings(planned: Mapping[str, Any]) -> Findings:
+def _recent_backup_warnings(planned: PlannedBackup) -> Findings:
     """Warn of a backup that may still be written: Azure doesn't mark a folder as finished."""
     if not planned.get("may_be_unfinished"):
         return ()
@@ -445,7 +444,8 @@ def _recent_backup_warnings(planned: Mapping[str, Any]) -> Findings:
 
 def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
     """Warn of an inventory that is older than the backup: it lacks the keys created in between."""
-    inventory_ms = instant_ms((ctx.plan.get("known") or {}).get("taken_at"))
+    inventory = ctx.plan.get("known")
+    inventory_ms = instant_ms(inventory.get("taken_at")) if inventory else None
     backup_ms = instant_ms(ctx.plan["backup"].get("taken_at"))
     if inventory_ms is None or backup_ms is None or inventory_ms >= backup_ms:
         return []

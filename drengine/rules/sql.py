@@ -115,7 +115,7 @@ def _stopped_at_plan_findings(
     The findings are only warnings unless `blocks` is true.
     """
     findings = []
-    stopped: Any = ctx.plan.get("stopped") or ()
+    stopped = ctx.plan.get("stopped") or ()
     after_cancel = ""
     # In a run, as opposed to planning, the run must be cancelled before a new plan.
     if stopped and ctx.outputs:

@@ -56,6 +56,7 @@ from drengine.model.cloud import HsmResource, KeyVersion, Operation, OperationSt
 from drengine.model.findings import block, ok
 from drengine.model.gather import each
 from drengine.model.shapes.backup import PlannedBackup
+from drengine.model.shapes.groups import GroupMember
 from drengine.model.shapes.restore_facts import (
     RollbackConsumers,
     RollbackDifference,
@@ -207,15 +208,15 @@ async def observe_restore_effects(ctx: StepContext) -> RollbackEffects:
     """
     trace = await find_hsm(ctx, ctx.target.name)
     live, deleted = trace.live, trace.deleted
-    planned: Mapping[str, Any] = ctx.plan.get("backup") or {}
+    planned = ctx.plan.get("backup")
     facts: RollbackEffects = {
         "name": ctx.target.name,
         "exists": live is not None,
         "activation": live.activation_status if live else "",
         "regions": list(live.regions) if live else [],
         "soft_deleted": deleted is not None,
-        "found_by": planned.get("found_by", ""),
-        "restored_at": planned.get("restored_at", ""),
+        "found_by": planned.get("found_by", "") if planned else "",
+        "restored_at": planned.get("restored_at", "") if planned else "",
     }
     if trace.why_unknown:
         return {**facts, "unknown": trace.why_unknown}
@@ -252,6 +253,12 @@ class _KeyDifference:
         return {name for name, _ in self.lost} & staying
 
 
+def _count_keys_before(ctx: StepContext) -> int | None:
+    """Return how many keys the HSM had before the restore to undo; None if that is unknown."""
+    backup = ctx.plan.get("backup")
+    return backup.get("keys_before") if backup else None
+
+
 async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
     """Compare the HSM's key versions now with those that the planned backup is known to have.
 
@@ -259,11 +266,12 @@ async def _compare_with_backup(ctx: StepContext) -> _KeyDifference:
     than it. The restore would remove a current version that is newer than the backup, or that the
     inventory, if there is one, doesn't place in it.
     """
-    backup = ctx.plan.get("backup") or {}
+    backup = ctx.plan.get("backup")
     current = await key_versions(ctx.cloud.hsm(ctx.target.uri), at_once=_AT_ONCE)
-    taken_seconds = int(backup.get("taken_at_ms") or 0) // 1000
+    taken_ms = backup.get("taken_at_ms") if backup else None
+    taken_seconds = (taken_ms or 0) // 1000
     recorded = inventory_if_any(ctx).get("keys")
-    if backup.get("keys_before") == 0:
+    if _count_keys_before(ctx) == 0:
         recorded = []  # the journal of the run that restored shows that the HSM was empty
     is_complete = recorded is not None
     created_at = {
@@ -296,7 +304,7 @@ async def _describe_difference(ctx: StepContext) -> RollbackDifference:
         elif not difference.is_complete:
             unsure_protectors.append(uri)
     return {
-        "keys_before_restore": (ctx.plan.get("backup") or {}).get("keys_before"),
+        "keys_before_restore": _count_keys_before(ctx),
         "keys_now": len(difference.current),
         "keys_then": len(difference.in_backup) if difference.is_complete else None,
         "would_be_lost": _format_versions(difference.lost),
@@ -345,7 +353,7 @@ async def _find_protector_versions(
     return protectors
 
 
-async def _read_protector_uri(ctx: StepContext, member: Mapping[str, Any]) -> str:
+async def _read_protector_uri(ctx: StepContext, member: GroupMember) -> str:
     """Return the URI of an instance's protector, or the plan's URI if the read is refused.
 
     A transient error is raised.
@@ -473,7 +481,7 @@ class RestoreProductionHsm(OfLivingHsm, RestoreHsm):
         }
         if gaps := ctx.before.get("gaps"):
             outputs |= task_outputs(ctx, map(gap_task, gaps))
-        expected = (ctx.plan.get("backup") or {}).get("keys_before")
+        expected = _count_keys_before(ctx)
         if expected is None or inventory_if_any(ctx):
             return replace(await super().verify(ctx), outputs=outputs)
         count = len(await ctx.cloud.hsm(hsm.uri).key_names())

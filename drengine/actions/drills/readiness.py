@@ -7,11 +7,11 @@ end. A finding that would stop a recovery, or that stops databases now, has the 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Iterable, Iterator
 from dataclasses import replace
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from drengine.actions import facts as general
 from drengine.actions import permissions
@@ -62,7 +62,7 @@ from drengine.model.findings import (
     ok,
     warn,
 )
-from drengine.model.inventory import Inventory, KeyEntry
+from drengine.model.inventory import Inventory, KeyEntry, SecurityDomainEntry
 from drengine.model.keep_known import (
     KEPT_RESOURCES,
     UNREAD,
@@ -76,6 +76,7 @@ from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
 from drengine.model.region_needs import region_findings
 from drengine.model.runbook import RunClass
+from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.standby import standbys_for
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, MINUTE_MS, typed_ms, utc_seconds, utc_text
@@ -307,7 +308,7 @@ class TakeInventory(Action):
             ctx.cloud,
             ctx.where,
             hsm_name=hsm_name,
-            security_domain=ctx.plan.get("domain"),
+            security_domain=cast("SecurityDomainEntry | None", ctx.plan.get("domain")),
             taken_at=utc_text(ctx.now_ms),
             entropy=secrets.token_bytes,
             container_url=container_url,
@@ -468,7 +469,7 @@ async def _check_rule(ctx: StepContext, rule: Rule) -> Findings:
 
 
 def _without_repeated_gaps(
-    ctx: StepContext, groups: Iterable[Mapping[str, Any]], findings: Iterable[Finding]
+    ctx: StepContext, groups: Iterable[PlannedGroup], findings: Iterable[Finding]
 ) -> list[Finding]:
     """Drop the findings that a group can't be switched only because it could not be read.
 
@@ -488,9 +489,7 @@ def _without_repeated_gaps(
     ]
 
 
-def _missing_role_findings(
-    ctx: StepContext, groups: Iterable[Mapping[str, Any]]
-) -> Iterator[Finding]:
+def _missing_role_findings(ctx: StepContext, groups: Iterable[PlannedGroup]) -> Iterator[Finding]:
     """Report the instances that have inaccessible databases and no role on their keys.
 
     An identity may have its role through a Microsoft Entra group, whose members aren't read. So an

@@ -6,7 +6,7 @@ shows whether the estate is as safe as it was before the loss.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -41,10 +41,11 @@ from drengine.model.follow_up import (
 )
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, count_with_key
-from drengine.model.known_inputs import KnownValues, as_names, given_object
+from drengine.model.known_inputs import KnownValues, as_names
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 from drengine.model.run import StepStatus
 from drengine.model.shapes.follow_up_facts import ChangesToMake, WaivedItem
+from drengine.model.shapes.plan import as_discovered
 from drengine.model.shapes.recovery import (
     AcceptedItem,
     ChangedKinds,
@@ -109,10 +110,12 @@ async def discover_recovery(ctx: StepContext) -> FollowedRecovery:
 
 def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     """Return the region that a recovery treated as lost; empty if there is none."""
-    if region := given_object(recovery.plan, "lost").get("region"):
-        return str(region)
-    if declared := given_object(recovery.plan, "declared"):
-        return str(declared["region"] or next(iter(declared["regions"]), ""))
+    # That run's runbook may use these names for discoveries of other sources.
+    lost, declared = recovery.plan.get("lost"), recovery.plan.get("declared")
+    if isinstance(lost, Mapping) and lost.get("region"):
+        return lost["region"]
+    if isinstance(declared, Mapping) and "regions" in declared:
+        return declared["region"] or next(iter(declared["regions"]), "")
     # The plans of earlier releases lack `region.declared`. There, the source's region counts as
     # lost if the source HSM or some instances were written off.
     inputs = recovery.state.first_record["inputs"]
@@ -124,8 +127,10 @@ def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     if not inputs.get("written_off"):
         return ""
     # The plan has no lost region if instances there still worked.
-    consumers = given_object(recovery.plan, "consumers")
-    return str(consumers.get("lost_region", source.all_regions[0]) or "")
+    consumers = recovery.plan.get("consumers")
+    if isinstance(consumers, Mapping) and "lost_region" in consumers:
+        return consumers["lost_region"] or ""
+    return source.all_regions[0]
 
 
 def _describe_loss(ctx: StepContext, recovery: str) -> EarlierLoss:
@@ -143,7 +148,7 @@ async def discover_changes(ctx: StepContext) -> PlannedChanges:
     """
     values: Any = ctx.values
     planning_ctx = replace(
-        ctx, inputs=KnownValues(values["inputs"]), plan=KnownValues(values["plan"])
+        ctx, inputs=KnownValues(values["inputs"]), plan=as_discovered(KnownValues(values["plan"]))
     )
     surveys = dict(zip(KINDS, await each(partial(survey, planning_ctx), KINDS), strict=True))
     compared = [(name, change) for name in KINDS for change in surveys[name].changes]
@@ -239,7 +244,7 @@ def _find_waiting_for_region(
 
 async def observe_changes(ctx: StepContext) -> ChangesToMake:
     """List what the run will restore or replace, and what it leaves to people, from the plan."""
-    planned: Any = ctx.plan["changes"]
+    planned = ctx.plan["changes"]
     changes = []
     for change in planned["by_run"]:
         verb = "replace" if change.get("replaces") else "restore"
@@ -260,7 +265,7 @@ async def observe_changes(ctx: StepContext) -> ChangesToMake:
 
 async def observe_accepted(ctx: StepContext) -> list[WaivedItem]:
     """List the items that the plan accepts as missing; they don't count against the protection."""
-    planned: Any = ctx.plan["changes"]
+    planned = ctx.plan["changes"]
     return [
         {"item": waiver["what"], "resource": waiver["resource"]} for waiver in planned["accepted"]
     ]
@@ -276,7 +281,7 @@ class ProveProtection(ReadAction):
         new inventory. Stopped consumers and accepted items don't count. The outputs list what is
         missing, with a manual task for each item.
         """
-        recovery: Any = ctx.plan["recovery"]
+        recovery = ctx.plan["recovery"]
         by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
         compared = [*chain.from_iterable(by_kind)]
         lacking = [(kind, change) for kind, change in compared if change.next is not Next.NOTHING]
@@ -296,7 +301,8 @@ class ProveProtection(ReadAction):
 
         # An item that the plan accepts as missing doesn't count either.
         acceptable_ids = {item_id(kind, change) for kind, change in lacking}
-        waivers: Any = given_object(ctx.plan, "changes").get("accepted") or ()
+        planned = ctx.plan.get("changes")
+        waivers = planned.get("accepted", []) if planned else []
         accepted = {waiver["id"]: waiver for waiver in waivers if waiver["id"] in acceptable_ids}
         lacking = [
             (kind, change) for kind, change in lacking if item_id(kind, change) not in accepted

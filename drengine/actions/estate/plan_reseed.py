@@ -186,8 +186,9 @@ def _inputs(run: PastRun) -> Mapping[str, Any]:
 
 def _written_off_by(run: PastRun) -> list[str]:
     """Return the names or ids of the instances that a run's inputs or plan declared lost."""
-    lost = given_object(run.plan, "lost").get("instances")
-    return [*as_names(_inputs(run).get("written_off_instances")), *as_names(lost)]
+    lost = run.plan.get("lost")  # a runbook may use this name for a discovery of another source
+    lost_instances = lost.get("instances", []) if isinstance(lost, Mapping) else []
+    return [*as_names(_inputs(run).get("written_off_instances")), *lost_instances]
 
 
 def _groups_of_recovery(runs: Sequence[PastRun]) -> dict[_GroupKey, Pair]:

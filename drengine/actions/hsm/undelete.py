@@ -5,8 +5,7 @@ Nothing here removes anything: not even a rollback deletes an HSM that existed b
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import (
     Absent,
@@ -52,8 +51,9 @@ async def _trace_target(ctx: StepContext) -> HsmTrace:
 
     It is read by the id and region that the plan has recorded.
     """
-    planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
-    resource_id, region = str(planned.get("hsm_id") or ""), str(planned.get("location") or "")
+    planned = ctx.plan.get("deleted")
+    resource_id = planned.get("hsm_id", "") if planned else ""
+    region = planned.get("location", "") if planned else ""
     return await find_hsm(ctx, ctx.target.name, resource_id, region)
 
 
@@ -128,11 +128,11 @@ async def observe_deleted(ctx: StepContext) -> HsmToUndelete:
     """
     trace = await _trace_target(ctx)
     live, deleted = trace.live, trace.deleted
-    planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
+    planned = ctx.plan.get("deleted")
     facts: HsmToUndelete = {
         "name": ctx.target.name,
         "soft_deleted": describe_deletion(deleted),
-        "deleted_by": planned.get("deleted_by", ""),
+        "deleted_by": planned.get("deleted_by", "") if planned else "",
         "lost_group": await _lost_resource_group(ctx, deleted) if deleted else "",
         "state": "",
         "activation": "",
@@ -193,8 +193,8 @@ class RecoverDeleted(Action):
         Raises:
             GuardError: the sign-in is in another tenant than the subscription.
         """
-        planned: Mapping[str, Any] = ctx.plan.get("deleted") or {}
-        await require_own_tenant(ctx, str(planned.get("resource_group") or ""))
+        planned = ctx.plan.get("deleted")
+        await require_own_tenant(ctx, planned.get("resource_group", "") if planned else "")
         return {}
 
     async def start(self, ctx: StepContext) -> Operation | JsonObject:
@@ -229,8 +229,10 @@ class RecoverDeleted(Action):
         return Kept(f"{ctx.target.name} existed before this run: it is not deleted again")
 
     def manual(self, ctx: StepContext) -> str:
-        deleted = ctx.plan.get("deleted") or {}
+        deleted = ctx.plan.get("deleted")
         text = "az keyvault recover --hsm-name {} --location {}"
+        if not deleted:
+            return command(text, ctx.target.name, "REGION")
         recover = command(text, ctx.target.name, deleted.get("location") or "REGION")
         return recover + subscription_option(deleted.get("resource_group"))
 

@@ -16,6 +16,7 @@ from drengine.model.cloud import (
     Instance,
     InstanceKey,
 )
+from drengine.model.inventory import InstanceEntry
 from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.shell import command
 
@@ -38,7 +39,7 @@ def is_among(instance: object, names: Iterable[object] | None) -> bool:
     return not named.isdisjoint({str(instance).lower(), short_name(instance).lower()})
 
 
-def as_instance(member: GroupMember) -> Instance:
+def as_instance(member: GroupMember | InstanceEntry) -> Instance:
     """Return a member of a planned group as the `Instance` that the SQL port takes."""
     return Instance(
         id=str(member["id"]),

@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import read_keys_if_exists
@@ -37,6 +36,7 @@ from drengine.model.ids import part_of_id
 from drengine.model.key_users import InstanceWithKeys, KeyUsers, key_and_version
 from drengine.model.lineage import Lineage, lineage_of
 from drengine.model.shapes.restore_facts import AffectedConsumers, StrandedConsumer
+from drengine.model.shapes.retiring import PlannedRetirement
 from drengine.model.stopped import is_stopped, start_command
 
 
@@ -56,7 +56,7 @@ class RetiringVersions:
     newest: str
 
     @classmethod
-    def of(cls, ctx: StepContext, plan: Mapping[str, Any]) -> RetiringVersions:
+    def of(cls, ctx: StepContext, plan: PlannedRetirement) -> RetiringVersions:
         """Return the versions that the discovery `key.retiring` has put into the plan."""
         versions = [str(key["version"]) for key in plan["versions"]]
         name = ctx.target.name if "target_hsm" in ctx.inputs else plan["hsm"]

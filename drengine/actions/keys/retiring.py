@@ -474,7 +474,8 @@ async def observe_gaps(ctx: StepContext) -> KeyGaps:
     An approval accepts exactly these. If the plan retires no key, they are the scopes for all keys
     of the target HSM.
     """
-    key = (ctx.plan.get("retiring") or {}).get("key")
+    planned = ctx.plan.get("retiring")
+    key = planned.get("key") if planned else None
     if not key:
         return {"gaps": list((await users_of(ctx, ctx.target)).gaps)}
     users = await users_of(ctx, ctx.target, keys=[key])

@@ -7,7 +7,7 @@ with an EKM provider, and checks the output that they submit.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import Action, FactSpec, StepContext, Verified
@@ -18,6 +18,7 @@ from drengine.model.canonical import JsonObject
 from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
 from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
 from drengine.model.shapes.consumer_facts import EkmServers
+from drengine.model.shapes.documents import SqlServerInstance
 from drengine.model.times import instant_ms, utc_seconds
 from drengine.model.traits import Trait
 from drengine.shell import command
@@ -85,7 +86,7 @@ class Repoint(Action):
         The outputs are the scripts' digests, so that the evidence has the exact text, and
         `expects`, the values that the submitted output must show.
         """
-        instance: Mapping[str, Any] = ctx.values["instance"]
+        instance: SqlServerInstance = ctx.values["instance"]
         since_ms = instant_ms(ctx.values["changed_since"]) or 0
         parameters = {
             "run": str(ctx.run),
@@ -162,7 +163,7 @@ async def observe_sqlservers(ctx: StepContext) -> EkmServers:
 
 
 def render_scripts(
-    instance: Mapping[str, Any], *, run: str, step: str, identity: str, client_id: str, since: str
+    instance: SqlServerInstance, *, run: str, step: str, identity: str, client_id: str, since: str
 ) -> dict[str, str]:
     """Return the script that changes an instance and the script that checks it, by file name.
 

@@ -129,7 +129,8 @@ def _is_inherited(ctx: StepContext, standby: Standby, source: str) -> bool:
 
 def is_catch_up(ctx: StepContext) -> bool:
     """Whether the run restores into the standby of an HSM that is lost, and so can't be read."""
-    return bool((ctx.plan.get("standby") or {}).get("source_lost"))
+    standby = ctx.plan.get("standby")
+    return bool(standby and standby.get("source_lost"))
 
 
 def _no_standby_hint(ctx: StepContext, source: str, hsms: Sequence[HsmResource]) -> str:

@@ -257,7 +257,8 @@ def _planned_state(ctx: StepContext) -> str:
 
     That is ready, unless the plan of a catch-up found it already tagged as taken over.
     """
-    was_marked = (ctx.plan.get("standby") or {}).get("state") == StandbyState.TAKEN_OVER
+    planned = ctx.plan.get("standby")
+    was_marked = planned and planned.get("state") == StandbyState.TAKEN_OVER
     return StandbyState.TAKEN_OVER if was_marked else StandbyState.READY
 
 
@@ -311,8 +312,8 @@ def _change_since_plan(ctx: StepContext, hsm: HsmResource) -> str:
     was_planned_taken_over = _planned_state(ctx) == StandbyState.TAKEN_OVER
     if standby.state == StandbyState.TAKEN_OVER and not was_planned_taken_over:
         return "a takeover has begun: consumers may use it"
-    planned = (ctx.plan.get("standby") or {}).get("refreshed_at", standby.refreshed_at)
-    if standby.refreshed_at != planned:
+    planned = ctx.plan.get("standby")
+    if planned and standby.refreshed_at != planned.get("refreshed_at", standby.refreshed_at):
         return f"it was refreshed since the plan was made, with keys of {standby.refreshed_at}"
     return ""
 

@@ -17,6 +17,7 @@ from drengine.model.read_traits import traits_of_record
 from drengine.model.records import ENGINE
 from drengine.model.records import RecordType as R
 from drengine.model.run import RunStatus
+from drengine.model.shapes.plan import as_discovered
 from drengine.model.times import utc_seconds
 from drengine.model.traits import Trait
 
@@ -74,7 +75,9 @@ def deadline_lines(store: JournalStore, view: RunView) -> list[str]:
         return []
     of_instances = ""
     with suppress(*UNREADABLE):
-        groups = store.get_document(view.root_run, "plan")["root"]["discovery"]["groups"]
+        groups = as_discovered(store.get_document(view.root_run, "plan")["root"]["discovery"])[
+            "groups"
+        ]
         names = [member["name"] for group in groups for member in group["members"]]
         of_instances = f" of {abbreviate_names(names)}" if names else ""
     deadline = utc_seconds(estimate.ends_ms)

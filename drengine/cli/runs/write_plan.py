@@ -50,6 +50,7 @@ from drengine.model.plan_summary import (
     PlanSummary,
 )
 from drengine.model.runbook import MOST, InputType, Runbook, RunClass
+from drengine.model.shapes.plan import as_discovered
 from drengine.model.times import utc_seconds
 from drengine.rules.consumers import NEW_ADDRESS
 from drengine.rules.sql import KEEP_CACHED_KEY
@@ -208,7 +209,7 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     subscriptions = " and ".join((cloud.subscription, *others))
     say(f"Acts in   {cloud.name}, subscription {subscriptions}, as {cloud.principal}")
     say(f"Locks     {format_locks(planned.targets)}")
-    backup = plan.root.discovery.get("backup")
+    backup = as_discovered(plan.root.discovery).get("backup")
     if isinstance(backup, Mapping):
         say(f"Backup    {backup.get('folder')}")
     say(f"Expected  {_format_duration_estimate(summary)}")
@@ -317,7 +318,7 @@ def _time_warnings(planned: Planned, now_ms: int, *, in_full: bool = True) -> It
 
 def _show_changes(plan: Plan) -> None:
     """Print the settings and resources that a plan will restore; nothing if it has no such list."""
-    changes = plan.root.discovery.get("changes")
+    changes = as_discovered(plan.root.discovery).get("changes")
     if isinstance(changes, Mapping) and "by_run" in changes:
         _print_section(
             "Settings and resources to restore",
@@ -409,7 +410,7 @@ def _format_inputs(plan: Plan, runbook: Runbook) -> Iterator[str]:
 
 def _keeps_firewall(plan: Plan) -> bool:
     """Return whether the source HSM has a firewall, and no input overrides its rules."""
-    network, inputs = plan.root.discovery.get("network"), plan.root.inputs
+    network, inputs = as_discovered(plan.root.discovery).get("network"), plan.root.inputs
     is_overridden = inputs.get("allow_all_networks") or inputs.get("operator_addresses")
     return isinstance(network, Mapping) and bool(network.get("firewall")) and not is_overridden
 
