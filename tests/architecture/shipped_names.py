@@ -27,8 +27,11 @@ EXCEPTIONS = {
         "drills/rehearsal.py": "suggests a shipped runbook for a disaster in the lab",
         "evidence/facts/earlier_plans.py": "the frozen lists for runs of earlier releases",
         "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
+        "model/earlier_releases/tasks.py": "whose tasks in old journals are drengine's own words",
     },
     "action": {
+        "model/earlier_releases/tasks.py": "whose tasks in old journals are drengine's own words",
+        "model/tasks.py": "a rehearsal leaves its source in production, also in old journals",
         "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
         "model/catalogue.py": "commands and manual tasks are part of the runbook format",
         "runbook/needed_outputs.py": "says which outputs need --set, without loading the actions",
