@@ -21,13 +21,18 @@ FIRST_SECONDS: Final = 14.0
 SHORT_SECONDS: Final = 5.0
 """How long it waits if its region is declared lost, or if another read has already hung."""
 
+LIST_SECONDS: Final = 2.0
+PATIENCE_SECONDS: Final = 24.0
+"""Once planning has waited this long in all, a list gets only `LIST_SECONDS`. Every list may hang
+while a region is down, and a plan can do without one: it becomes an unchecked scope."""
+
 PLANNING_MEMORY_SECONDS: Final = 600.0
 RUNNING_MEMORY_SECONDS: Final = 60.0
 """After this time, a silent place is tried again."""
 
 _SCOPE: Final = r"/subscriptions/[^/]+(?:/resourcegroups/[^/]+)?/providers/(?P<service>[^/]+)"
 _IN_REGION: Final = re.compile(_SCOPE + r"/locations/(?P<region>[^/]+)/.*")
-_RESOURCE_OR_LIST: Final = re.compile(_SCOPE + r"/[^/]+(?:/[^/]+)?")
+_RESOURCE_OR_LIST: Final = re.compile(_SCOPE + r"/[^/]+(?P<name>/[^/]+)?")
 _GLOBAL_SERVICE: Final = re.compile(
     r"/providers/microsoft\.(authorization|insights|policyinsights)/"
 )
@@ -47,6 +52,7 @@ class ReadTarget:
     resource: str
     region: str = ""
     service: str = ""
+    is_list: bool = False
 
 
 @dataclass(slots=True)
@@ -69,6 +75,8 @@ class Silence:
     _responsive: set[str] = field(default_factory=set)
     _hung_at: dict[str, float] = field(default_factory=dict)
     _silent_at: dict[str, float] = field(default_factory=dict)
+    _waited_seconds: float = 0.0
+    _waited_until: float = 0.0
 
     def locate(self, regions: Mapping[str, str]) -> None:
         """Remember the regions of resources, by lower-case resource id or host name."""
@@ -85,7 +93,8 @@ class Silence:
         resource = _RESOURCE_OR_LIST.match(path)
         if resource is None:
             return None
-        return ReadTarget(resource[0], self._regions.get(resource[0], ""), resource["service"])
+        region = self._regions.get(resource[0], "")
+        return ReadTarget(resource[0], region, resource["service"], is_list=not resource["name"])
 
     def target_at_host(self, host: str) -> ReadTarget | None:
         """Return what a read from an HSM or a storage account depends on; None to wait as usual."""
@@ -102,6 +111,9 @@ class Silence:
             return 0.0
         if place in self._responsive:
             return None
+        is_out_of_patience = not self.is_running and self._waited_seconds >= PATIENCE_SECONDS
+        if is_out_of_patience and target.is_list and self._is_suspected(target):
+            return min(LIST_SECONDS, self.short_seconds)
         if self._is_suspected(target) or place in self._hung_at:
             return self.short_seconds
         return self.first_seconds
@@ -120,6 +132,8 @@ class Silence:
         One lost request proves little. So a place is silent only if a later read hangs too, or if
         it was already suspected.
         """
+        self._waited_seconds += now - max(began, self._waited_until)  # parallel waits count once
+        self._waited_until = now
         place = self._place_of(target)
         has_hung_before = self._hung_at.setdefault(place, now) <= began
         if has_hung_before or self._is_suspected(target):

@@ -6,6 +6,7 @@ import pytest
 
 from drengine.model.silence import (
     FIRST_SECONDS,
+    LIST_SECONDS,
     RUNNING_MEMORY_SECONDS,
     SHORT_SECONDS,
     ReadTarget,
@@ -51,9 +52,9 @@ def test_a_lost_region_takes_less_than_a_minute_however_many_resources_it_has():
         f"{GROUP}/Microsoft.KeyVault/managedHSMs/prod",
         f"{GROUP}/Microsoft.ManagedIdentity/userAssignedIdentities/backup",
         f"{GROUP}/Microsoft.Storage/storageAccounts/backups",
-        "/subscriptions/s/providers/Microsoft.KeyVault/managedHSMs",
     ]
-    assert hang(watching(), paths) == FIRST_SECONDS + 5 * SHORT_SECONDS < 60
+    paths += [f"/subscriptions/s/providers/Microsoft.Some/kind{number}" for number in range(10)]
+    assert hang(watching(), paths) == FIRST_SECONDS + 4 * SHORT_SECONDS + 10 * LIST_SECONDS < 60
 
 
 def test_one_lost_request_silences_nothing():
