@@ -45,6 +45,7 @@ from drengine.model.findings import Findings
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory
 from drengine.model.known_estate import know_estate
+from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.runbook import Runbook
 from drengine.model.secret import USER_DELEGATION
@@ -298,7 +299,11 @@ def with_stated_loss(runbook: Runbook, inputs: Mapping[str, Json]) -> Mapping[st
     """Return the inputs with what a person states as lost by choosing this runbook.
 
     A failover names a lost region. A takeover or a catch-up is only for a lost source HSM.
+    The result also has the standard name of each input that the runbook has renamed.
     """
+    own_names = {standard: runbook.name_of(standard) for standard in KNOWN_INPUTS}
+    renamed = {standard: inputs[own] for standard, own in own_names.items() if own in inputs}
+    inputs = {**renamed, **inputs}
     if any(discovery.source == "region.lost" for discovery in runbook.discovery):
         return {**inputs, "lost_region": inputs.get("region")}
     if any(step.gate and "standby-needed" in step.gate.rules for step in runbook.steps):

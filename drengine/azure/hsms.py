@@ -332,8 +332,8 @@ class ArmHsms:
         if self.places.is_declared_lost(name):
             return HsmTrace(why_unknown=why, is_silent=True)
         error.hint = error.hint or (
-            f"If the region of {name} is lost and you can't wait for it, state that: drengine"
-            f" recover asks you, and a rebuild has the input written_off={name}"
+            "If its region is lost and you can't wait for it, state that with the input"
+            " written_off, or answer the question of 'drengine recover'."
         )
         return HsmTrace(why_unknown=why, is_silent=True, failure=error)
 

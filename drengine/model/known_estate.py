@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from drengine.model.addresses import hsm_name
 from drengine.model.cloud import HsmResource
@@ -170,7 +169,7 @@ def _map_regions(inventory: Inventory) -> dict[str, str]:
         for resource in resources
         if resource.get("id") and resource.get("location")
     }
-    host = urlsplit(str(hsm.get("uri") or "")).hostname
+    host = str(hsm.get("uri") or "").lower().removeprefix("https://").rstrip("/")
     if host and hsm.get("location") and not hsm.get("regions"):
         regions[host] = region_key(hsm["location"])
     return regions

@@ -26,9 +26,11 @@ PATIENCE_SECONDS: Final = 24.0
 """Once planning has waited this long in all, a list gets only `LIST_SECONDS`. Every list may hang
 while a region is down, and a plan can do without one: it becomes an unchecked scope."""
 
-PLANNING_MEMORY_SECONDS: Final = 600.0
-RUNNING_MEMORY_SECONDS: Final = 60.0
+LONG_MEMORY_SECONDS: Final = 600.0
 """After this time, a silent place is tried again."""
+
+RUNNING_MEMORY_SECONDS: Final = 60.0
+"""The same in a run, for a place that it may need: any but a list or the region declared lost."""
 
 _SCOPE: Final = r"/subscriptions/[^/]+(?:/resourcegroups/[^/]+)?/providers/(?P<service>[^/]+)"
 _IN_REGION: Final = re.compile(_SCOPE + r"/locations/(?P<region>[^/]+)/.*")
@@ -74,7 +76,7 @@ class Silence:
     _regions: dict[str, str] = field(default_factory=dict)
     _responsive: set[str] = field(default_factory=set)
     _hung_at: dict[str, float] = field(default_factory=dict)
-    _silent_at: dict[str, float] = field(default_factory=dict)
+    _silent_until: dict[str, float] = field(default_factory=dict)
     _waited_seconds: float = 0.0
     _waited_until: float = 0.0
 
@@ -107,7 +109,7 @@ class Silence:
         """Return how long a read may wait: 0 if it must not be sent, None for the usual time."""
         self._forget_old(now)
         place = self._place_of(target)
-        if place in self._silent_at:
+        if place in self._silent_until:
             return 0.0
         if place in self._responsive:
             return None
@@ -124,7 +126,7 @@ class Silence:
         self._responsive |= places
         for place in places:
             self._hung_at.pop(place, None)
-            self._silent_at.pop(place, None)
+            self._silent_until.pop(place, None)
 
     def note_hang(self, target: ReadTarget, began: float, now: float) -> None:
         """Record that a read got no response in its time.
@@ -137,7 +139,7 @@ class Silence:
         place = self._place_of(target)
         has_hung_before = self._hung_at.setdefault(place, now) <= began
         if has_hung_before or self._is_suspected(target):
-            self._silent_at[place] = now
+            self._silent_until[place] = now + self._memory_seconds(target)
 
     def _place_of(self, target: ReadTarget) -> str:
         """Return the service in the target's region, or else the resource itself.
@@ -153,14 +155,25 @@ class Silence:
         """Whether there is a reason to expect no response, and nothing suggests the opposite."""
         if self._responsive & {target.resource, _regional_place(target)}:
             return False
-        is_declared_lost = bool(target.region) and target.region == self.lost_region
-        return is_declared_lost or bool(self._silent_at)
+        return self._is_lost_with_region(target) or bool(self._silent_until)
+
+    def _is_lost_with_region(self, target: ReadTarget) -> bool:
+        """Whether a read needs the region that is declared lost. Any list may need it."""
+        return bool(self.lost_region) and (target.is_list or target.region == self.lost_region)
+
+    def _memory_seconds(self, target: ReadTarget) -> float:
+        has_responded = _regional_place(target) in self._responsive
+        if self.is_running and (has_responded or not self._is_lost_with_region(target)):
+            return RUNNING_MEMORY_SECONDS
+        return LONG_MEMORY_SECONDS
 
     def _forget_old(self, now: float) -> None:
-        memory = RUNNING_MEMORY_SECONDS if self.is_running else PLANNING_MEMORY_SECONDS
-        for times in (self._hung_at, self._silent_at):
-            for place in [place for place, at in times.items() if now - at > memory]:
-                del times[place]
+        self._silent_until = {
+            place: until for place, until in self._silent_until.items() if until > now
+        }
+        self._hung_at = {
+            place: at for place, at in self._hung_at.items() if now - at < LONG_MEMORY_SECONDS
+        }
 
 
 def _regional_place(target: ReadTarget) -> str:

@@ -228,6 +228,8 @@ class _PlanBuilder:
             results = await gather(*(self._run_discovery(branch, by_name[name]) for name in names))
             branch.discovery.update(zip(names, results, strict=True))
             sorter.done(*names)
+        for name in by_name:  # a plan lists them in the order of its runbook
+            branch.discovery[name] = branch.discovery.pop(name)
 
     async def _run_discovery(self, branch: Branch, discovery: Discovery) -> Json:
         """Return the result of a discovery; None if its `when` is false.

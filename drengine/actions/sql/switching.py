@@ -20,6 +20,7 @@ from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_ov
 from drengine.actions.key_use.instances import SECONDARY, as_instance, is_among, short_name
 from drengine.actions.key_use.stopped_instances import find_started
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import is_elsewhere, key_parts, target_hsm
 from drengine.actions.lookup.target_keys import (
     NOT_THERE,
@@ -277,17 +278,18 @@ async def _list_instances(
 ) -> dict[str, Instance] | AzureError:
     """Return a subscription's instances by id in lower case, or the error of the read.
 
-    The run of a single group reads only the instances in `ids`, instead of listing them all.
+    A list shows many instances with one request. The run of a single group reads those in `ids`
+    instead, and so does any run if the list fails, as it may while a region is down.
     """
-    instances: Sequence[Instance | None]
-    try:
-        if given_object(ctx.inputs, "group"):
-            wanted = [instance for instance in ids if _subscription(instance) == subscription]
+    instances: Sequence[Instance | None] | None = None
+    if not given_object(ctx.inputs, "group"):
+        instances, _ = await try_read(ctx.cloud.sql.instances(subscription))
+    if instances is None:
+        wanted = [instance for instance in ids if _subscription(instance) == subscription]
+        try:
             instances = await each(ctx.cloud.sql.get, wanted)
-        else:
-            instances = await ctx.cloud.sql.instances(subscription)
-    except AzureError as error:
-        return error
+        except AzureError as error:
+            return error
     return {instance.id.lower(): instance for instance in instances if instance is not None}
 
 

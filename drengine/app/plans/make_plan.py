@@ -182,14 +182,15 @@ async def _discover_and_check(
         DrError: an input is invalid, the incident is in the future, or Azure can't be read.
     """
     clock = home.clock()
+    stated_inputs = with_stated_loss(runbook, request.inputs)
     async with (
         signed_in(
             home,
             sign_in,
             reporter,
             only_reads=request.run_class is RunClass.TABLETOP,
-            inputs=with_stated_loss(runbook, request.inputs),
-            inventory=inventory_in(request.inputs, store),
+            inputs=stated_inputs,
+            inventory=inventory_in(stated_inputs, store),
             signed_ids=request.kit.signed.known if request.kit else (),
             silence=sign_in.silence,
             is_urgent=request.run_class is RunClass.INCIDENT,

@@ -194,7 +194,7 @@ async def test_a_silent_region_means_neither_that_an_hsm_is_lost_nor_that_its_na
     trace = await cloud.hsms.trace("prod")
     assert (trace.is_silent, trace.live, trace.is_name_available) == (True, None, None)
     assert not trace.is_gone
-    assert "written_off=prod" in trace.failure.hint
+    assert "written_off" in trace.failure.hint
     with pytest.raises(AzureError, match="503"):
         await cloud.hsms.find("prod")
 

@@ -7,6 +7,7 @@ import pytest
 from drengine.model.silence import (
     FIRST_SECONDS,
     LIST_SECONDS,
+    LONG_MEMORY_SECONDS,
     RUNNING_MEMORY_SECONDS,
     SHORT_SECONDS,
     ReadTarget,
@@ -76,7 +77,7 @@ def test_a_resource_that_hangs_silences_no_neighbor_in_a_region_that_responds(lo
 def test_a_run_waits_briefly_for_the_declared_region_and_tries_it_again_later():
     silence = watching(is_running=True, lost_region="westeurope")
     assert hang(silence, [f"{SQL}/west-0", f"{SQL}/west-1"]) == SHORT_SECONDS
-    later = SHORT_SECONDS + RUNNING_MEMORY_SECONDS + 1
+    later = SHORT_SECONDS + LONG_MEMORY_SECONDS + 1
     assert silence.seconds_for(target(silence, f"{SQL}/west-0"), later) == SHORT_SECONDS
 
 
@@ -88,3 +89,9 @@ def test_a_run_waits_as_usual_for_a_new_hsm():
 def test_the_roles_of_a_resource_say_nothing_about_its_region():
     path = f"{SQL}/west-0/providers/Microsoft.Authorization/permissions"
     assert watching().target_at_manager(path) is None
+
+
+def test_a_run_soon_tries_again_what_is_not_declared_lost():
+    silence = watching(is_running=True, lost_region="westeurope")
+    later = hang(silence, [f"{SQL}/north-0"]) + RUNNING_MEMORY_SECONDS + 1
+    assert silence.seconds_for(target(silence, f"{SQL}/north-0"), later) == SHORT_SECONDS
