@@ -23,10 +23,11 @@ async def test_after_one_instance_hangs_the_others_in_its_region_are_not_asked(
 
     azure.script = answer
     session = new_session()
-    silence = session.transport.silence = Silence(first_seconds=20, lost_region="westeurope")
-    silence.short_seconds = 0.05
+    silence = session.transport.silence = Silence(short_seconds=0.05)
     async with AzureCloud(session) as cloud:
-        for instance in await cloud.sql.instances():
+        instances = await cloud.sql.instances()
+        silence.lost_region = "westeurope"
+        for instance in instances:
             with pytest.raises(NoResponse) as failure:
                 await cloud.sql.keys(instance.id)
             assert failure.value.transient
