@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -104,7 +105,9 @@ def test_a_failover_recovers_while_the_lists_fail(site: SigningSite, tmp_path: P
     domain = site.status["security_domain"]["file"]
     root = recover(site, tmp_path, "mhsm-region-failover", sd_file=domain)
     assert root["discovery"]["lost"]["instances"] == ["sqlmi-a", "sqlmi-c"]
-    effects = commands.effects(site.lab.home)
+    effects: Counter[str] = Counter()
+    for effect_and_target, count in commands.effects(site.lab.home).items():
+        effects[effect_and_target.split()[0]] += count
     assert (effects["hsm.create"], effects["sql.group.failover"]) == (1, 1)
 
 
