@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from typing import ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal, cast
 
 from drengine.actions.action import (
     Absent,
@@ -229,9 +229,8 @@ async def observe_abandoned(ctx: StepContext) -> HsmToAdopt:
         return {}
     hsm = await target_hsm(ctx)
     if hsm is None:
-        missing: HsmToAdopt = {"name": ctx.target.name, "problems": ["it does not exist any more"]}
-        missing.update(abandoned)
-        return missing
+        recorded = cast("HsmToAdopt", abandoned)
+        return {**recorded, "name": ctx.target.name, "problems": ["it does not exist any more"]}
     problems = await _hsm_problems(ctx, abandoned, hsm)
     if hsm.tags.get(RUN_TAG) not in (abandoned["run"], ctx.root):
         problems.append(f"it carries the run tag {hsm.tags.get(RUN_TAG)!r}")

@@ -17,6 +17,9 @@ from drengine.model.records import is_excerpt
 
 Wording: TypeAlias = Callable[..., Iterable[str]]
 
+OTHER_FORM: Final = (LookupError, TypeError, ValueError, AttributeError)
+"""What a wording raises if another version has written its fact in another form."""
+
 _NOT_CHECKED: Final = "not_checked"
 """The only member of a fact that a tabletop didn't read."""
 
@@ -38,7 +41,7 @@ def describe(
         arguments.append(principals or Principals({}))
     try:
         sentences = [*wording(*arguments)]
-    except (LookupError, TypeError, ValueError, AttributeError):  # another version's form
+    except OTHER_FORM:
         return [*as_list(name, fact)]
     return [*sentences, *list_undeclared(name, fact, shape_of(wording))]
 

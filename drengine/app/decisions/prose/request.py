@@ -13,7 +13,13 @@ from drengine.app.decisions.prose.context import (
     describe_context,
     describe_hsms,
 )
-from drengine.app.decisions.prose.describe import as_list, describe, first_rows, list_undeclared
+from drengine.app.decisions.prose.describe import (
+    OTHER_FORM,
+    as_list,
+    describe,
+    first_rows,
+    list_undeclared,
+)
 from drengine.app.decisions.prose.phrases import bullets
 from drengine.app.decisions.prose.principals import Principals
 from drengine.app.decisions.prose.wording import FACTS
@@ -66,9 +72,12 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     """
     context: GateContext = shown.get("context", {})
     findings = shown.get("findings", ())
-    principals = Principals(context)
     names = names_in([context, asked.facts])
     lines: list[str] = []
+    if not _can_describe(context):
+        lines += as_list("context", context)
+        context = {}
+    principals = Principals(context)
     if "asked_again" in context:
         lines += describe_asking_again(context["asked_again"])
     lines += describe_hsms(context)
@@ -116,6 +125,17 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
         _as_printable_lines(failed),
         question,
     )
+
+
+def _can_describe(context: GateContext) -> bool:
+    """Whether a context has the form that this version can put into sentences."""
+    try:
+        _ = [*describe_context(context, Principals(context)), *context_warnings(context)]
+        if "asked_again" in context:
+            _ = [*describe_asking_again(context["asked_again"])]
+    except OTHER_FORM:
+        return False
+    return True
 
 
 def _name_principals_of(

@@ -53,6 +53,7 @@ def test_each_gate_of_a_recorded_rebuild_takes_at_most_five_lines_and_no_json():
         {"facts": {"planned-groups": ["mallory"]}},
         {"facts": {"standby-users": {"users": ["mallory"], "unread": []}}},
         {"context": {"effects": [{"action": "x", "owner": "mallory"}]}},
+        {"context": {"unsigned": [{"kind": "later", "name": "owner", "value": "mallory"}]}},
         {"later": "mallory"},
     ],
 )
