@@ -149,7 +149,7 @@ class Settings:
     """Lifetime of a bearer token in wall seconds."""
 
     # Open questions: Resource Manager while a region is lost.
-    lost_region_reads: Literal["answer", "fail", "hang"] = "answer"
+    lost_region_reads: Literal["fail", "hang"] = "fail"
     """*open* Reading a resource of a lost region: 503 at once, or no response."""
     lost_region_hang: float = 90
     """How long such a read hangs before its connection is closed, in wall seconds."""

@@ -18,7 +18,7 @@ VERSIONS = {"Microsoft.ManagedIdentity": "2024-11-30", "Microsoft.Sql": "2025-01
 
 
 def lose_region(start_lab: Any, **settings: Any) -> Iterator[Any]:
-    for lab in start_lab(settings={"lost_region_reads": "fail", **settings}):
+    for lab in start_lab(settings=settings):
         commands.disaster(lab.home, "region-lost")
         yield lab
 

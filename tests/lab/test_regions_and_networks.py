@@ -165,11 +165,11 @@ def test_without_a_second_region_a_lost_region_takes_the_hsm_with_it(own_lab: An
     assert own_lab.call("GET", f"{URL}/keys?api-version=7.5")[0] == 200
 
 
-def test_an_instance_in_a_lost_region_can_be_read_but_not_changed(own_lab: Any) -> None:
+def test_an_instance_in_a_lost_region_can_be_neither_read_nor_changed(own_lab: Any) -> None:
     instance = f"{ARM}{group(own_lab)}/providers/Microsoft.Sql/managedInstances/sqlmi-c"
     protector, version = f"{instance}/encryptionProtector/current", "?api-version=2025-01-01"
     commands.disaster(own_lab.home, "region-lost")
-    assert own_lab.call("GET", f"{protector}{version}")[0] == 200
+    assert own_lab.call("GET", f"{protector}{version}")[0] == 503
     assert own_lab.call("POST", f"{protector}/revalidate{version}")[0] == 503
     commands.disaster(own_lab.home, "region-back")
     assert own_lab.call("POST", f"{protector}/revalidate{version}")[0] == 202

@@ -43,7 +43,7 @@ _CHANGES: Final = frozenset({"PUT", "PATCH", "DELETE"})
 
 def require_available(call: LabCall) -> None:
     """Raise an error if a request needs a lost region: its resource's, or its resource group's."""
-    if not call.tx.count(regions.OUTAGE) or call.lab.settings.lost_region_reads == "answer":
+    if not call.tx.count(regions.OUTAGE):
         return
     if _is_lost(call.tx, call.request.path):
         _hang_if_set(call)
@@ -73,10 +73,7 @@ def filter_list(call: LabCall, response: Response) -> Response:
     match = _LIST.fullmatch(call.request.path)
     if call.request.method != "GET" or match is None or not call.tx.count(regions.OUTAGE):
         return response
-    if (
-        _GLOBAL_PROVIDER.search(call.request.path)
-        or call.lab.settings.lost_region_reads == "answer"
-    ):
+    if _GLOBAL_PROVIDER.search(call.request.path):
         return response
     body = json.loads(response.body)
     available = [entry for entry in body["value"] if not _is_lost(call.tx, entry["id"])]

@@ -17,7 +17,6 @@ import secrets
 from typing import Any, Final
 
 from drengine.lab.azure_regions import region_key
-from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault
 from drengine.lab.service import LabCall
 from drengine.lab.sql.faults import fault
@@ -71,7 +70,7 @@ def store(tx: Tx, key: str, doc: Doc) -> None:
 def requested_instance(call: LabCall) -> tuple[str, Doc]:
     """Return the store key (the lower-case id) and document of the instance in a request's path.
 
-    Raise a 404 if it doesn't exist, and a 503 for a change while its region is down.
+    Raise a 404 if it doesn't exist.
     """
     path_parts = call.match
     key = (
@@ -81,8 +80,6 @@ def requested_instance(call: LabCall) -> tuple[str, Doc]:
     doc = find(call.tx, key)
     if doc is None:
         raise not_found(path_parts["type"], path_parts["mi"])
-    if call.request.method != "GET":
-        regions.require_up(call.tx, doc["location"])
     return key, doc
 
 

@@ -18,7 +18,7 @@ SAMPLES: Final[dict[str, tuple[Any, ...]]] = {
 }
 """The values to play of the open settings that are numbers or text."""
 
-RULED_OUT: Final = {("backup_age_rule", "at-least-30-minutes"), ("lost_region_reads", "answer")}
+RULED_OUT: Final = {("backup_age_rule", "at-least-30-minutes")}
 """Values that still load, although Azure is known to behave otherwise."""
 
 

@@ -15,7 +15,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 IDENTITIES = "providers/Microsoft.ManagedIdentity/userAssignedIdentities"
 BLOB_CONTRIBUTOR = "ba92f5b4-2d11-453d-a403-e96b0029c9fe"
 SETTINGS = {
-    "lost_region_reads": "fail",
     "lost_region_groups": "read-only",
     "lost_region_identities": "unassignable",
 }
