@@ -170,6 +170,7 @@ class Pipeline:
         self.endpoints = endpoints
         self._patience = patience
         self._has_read = False
+        self._failing_reads: set[str] = set()
 
     def client_options(self) -> dict[str, Any]:
         """Return the keyword arguments of every client: no retries, redirects or logs."""
@@ -240,14 +241,27 @@ class Pipeline:
                     continue
                 if error.status == _TOO_MANY and not queues:
                     raise
+                if self._fails_with_lost_region(error) and what in self._failing_reads:
+                    raise
                 if not again or not self._should_retry(attempt, error, tries_done, waited):
+                    if self._fails_with_lost_region(error):
+                        self._failing_reads.add(what)
                     raise
                 seconds = self._patience.wait_seconds(tries_done, error)
                 waited += seconds
                 await self._patience.sleep(seconds)
             else:
                 self._has_read = True
+                self._failing_reads.discard(what)
                 return output
+
+    def _fails_with_lost_region(self, error: AzureError) -> bool:
+        """Return whether a server error may come from a region that a person has declared lost.
+
+        A recovery repeats such a read dozens of times. Only the first time is worth its retries.
+        """
+        silence = self.transport.silence
+        return bool(silence and silence.lost_region) and (error.status or 0) >= _FAULTS
 
     async def find(
         self, what: str, call: Callable[[], Awaitable[T]], *, absent: Collection[str]

@@ -118,6 +118,13 @@ def region_is_lost(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (ok(rule, f"{name} is rebuilt elsewhere"),)
 
     # The plan keeps the HSM, so the HSM must exist in another region.
+    if not other_regions and responds and facts["hsm-answer"].get("is_recorded"):
+        text = (
+            f"{name} responds, but its regions can't be read, and the inventory has only {region}."
+            " It may have been extended since"
+        )
+        advice = f"If it has no second region, it still depends on {region}: don't continue."
+        return (warn(rule, text, advice),)
     if not other_regions:
         text = f"{name} was in no other region than {region}: its keys are gone with it"
         advice = (

@@ -16,6 +16,7 @@ from drengine.model.catalogue import Needs, Parameter
 from drengine.model.cloud import FailoverGroup
 from drengine.model.gather import each
 from drengine.model.ids import region_key
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.shapes.groups import GroupMember, PlannedGroup, RegionFailover, StoppedInstance
 from drengine.model.shapes.region_facts import GroupFailover, LostWithRegion
 from drengine.model.shapes.regions import RegionLoss
@@ -108,6 +109,12 @@ async def observe_hsm_response(ctx: StepContext) -> dict[str, Any]:
     return await check_hsm_responds(ctx, ctx.source)
 
 
+async def observe_surviving_hsm(ctx: StepContext) -> dict[str, Any]:
+    """Return `observe_hsm_response`, and whether only the inventory shows the HSM's regions."""
+    is_recorded = isinstance(await ctx.cloud.hsms.find(ctx.source.name), RecordedHsm)
+    return {**await observe_hsm_response(ctx), "is_recorded": is_recorded}
+
+
 async def check_hsm_responds(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
     """Return whether an HSM responds, and the error message if there is one.
 
@@ -142,7 +149,7 @@ async def observe_failovers(ctx: StepContext) -> list[GroupFailover]:
 FACTS: Final = (
     FactSpec("failovers", observe_failovers, needs=Needs(("region.lost",))),
     FactSpec("lost-region", observe_lost_region, needs=Needs(("source_hsm", "region.lost"))),
-    FactSpec("hsm-answer", observe_hsm_response, needs=Needs(("source_hsm",))),
+    FactSpec("hsm-answer", observe_surviving_hsm, needs=Needs(("source_hsm",))),
 )
 
 DISCOVERIES: Final = (

@@ -178,3 +178,17 @@ def test_who_may_not_fail_over_learns_it_before_the_hsm_is_rebuilt() -> None:
     (finding,) = may_fail_over(facts, ctx)
     assert "forceFailoverAllowDataLoss/action on rg" in finding.message
     assert "SQL Managed Instance Contributor" in finding.advice
+
+
+@pytest.mark.parametrize(("is_recorded", "severity"), [(True, "warn"), (False, "block")])
+def test_an_hsm_that_responds_may_have_a_region_that_its_inventory_lacks(
+    is_recorded: bool, severity: str
+) -> None:
+    azure = Azure(WEST)
+    ctx = context(azure, plan={"lost": found(azure)}, inputs={"target_hsm": "source"})
+    facts = {
+        "lost-region": asyncio.run(observe_lost_region(ctx)),
+        "hsm-answer": {"answers": True, "why": "", "is_recorded": is_recorded},
+    }
+    (finding,) = region_is_lost(facts, ctx)
+    assert finding.severity == severity
