@@ -73,6 +73,7 @@ class Inventory(TypedDict, total=False):
             subscription was searched.
         gap_subjects: a gap -> what it is about, in a form that no rewording changes. Absent if no
             gap has a subject.
+        principal_gaps: the gaps that are about an unknown principal. Absent if there are no gaps.
     """
 
     schema: str
@@ -110,6 +111,7 @@ class Inventory(TypedDict, total=False):
     subscriptions: list[str]
     gaps: list[str]
     gap_subjects: dict[str, str]
+    principal_gaps: list[str]
 
 
 ExtensionMember = Literal["diagnostic_settings", "azure_roles", "locks"]

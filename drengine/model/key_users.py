@@ -26,6 +26,9 @@ SUBJECT: Final = "subject"
 GAP_SUBJECTS: Final = "gap_subjects"
 """The member of an inventory that holds `KeyUsers.gap_subjects`."""
 
+PRINCIPAL_GAPS: Final = "principal_gaps"
+"""The member of an inventory that holds `KeyUsers.principal_gaps`."""
+
 Notes = dict[str, str]
 """What an inventory could not read: each sentence -> the data that identifies it."""
 
@@ -162,6 +165,11 @@ class KeyUsers:
     def gap_subjects(self) -> dict[str, str]:
         """A sentence of `gaps` -> an identifier of its cause that doesn't depend on the wording."""
         return _error_subjects(self.errors) | self._unknown_principals()
+
+    @property
+    def principal_gaps(self) -> list[str]:
+        """The sentences of `gaps` that are about an unknown principal, and not a failed read."""
+        return list(self._unknown_principals())
 
     def _unknown_principals(self) -> dict[str, str]:
         """Describe each principal that may use a key, but belongs to no resource that was found.
@@ -374,10 +382,19 @@ def note_failure(notes: Notes, consequence: str, path: str, error: AzureError) -
     notes[f"{consequence}: {gap_text(error)}"] = gap_subject(path, error)
 
 
+def principal_gaps_of(inventory: Mapping[str, Any]) -> list[str]:
+    """Return the gaps of an inventory that are about an unknown principal."""
+    gaps = [str(gap) for gap in inventory.get("gaps") or ()]
+    if PRINCIPAL_GAPS in inventory:
+        return [gap for gap in gaps if gap in inventory[PRINCIPAL_GAPS]]
+    return [gap for gap in gaps if principal_of(gap)]  # an earlier release took the inventory
+
+
 def principal_of(gap: str) -> str:
     """Return the principal's id in a sentence of `KeyUsers.gaps`; empty if it is a failed read.
 
-    The text is parsed because inventories and journals of released versions have nothing else.
+    The text is parsed because the facts that approvers sign, and the inventories and journals of
+    released versions, have nothing else.
     """
     match = _PRINCIPAL.match(gap)
     return match[1] if match else ""

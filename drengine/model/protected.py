@@ -11,7 +11,7 @@ from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.ids import part_of_id
 from drengine.model.inventory import Inventory, OptionalMember
-from drengine.model.key_users import principal_of
+from drengine.model.key_users import principal_gaps_of
 
 PROTECTED: Final = "protected_sha256"
 """The output of the daily check that names its stored `Protected`."""
@@ -143,7 +143,7 @@ def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]
     )
     # An unknown principal hides nothing that a search has found before: deleting a consumer
     # leaves exactly such a role assignment behind.
-    unread = frozenset(gap for gap in inventory.get("gaps") or () if not principal_of(gap))
+    unread = frozenset(inventory.get("gaps") or ()).difference(principal_gaps_of(inventory))
     readable_kinds = frozenset(
         kind for kind, member in _SAFEGUARD_MEMBERS.items() if inventory.get(member) is not None
     )

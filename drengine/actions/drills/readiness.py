@@ -71,7 +71,14 @@ from drengine.model.keep_known import (
     kept_resources,
     unsearched_users,
 )
-from drengine.model.key_users import GAP, GAP_SUBJECTS, SUBJECT, Notes, gap_remedy, principal_of
+from drengine.model.key_users import (
+    GAP,
+    GAP_SUBJECTS,
+    SUBJECT,
+    Notes,
+    gap_remedy,
+    principal_gaps_of,
+)
 from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
 from drengine.model.region_needs import region_findings
@@ -636,8 +643,8 @@ def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
     why = "A recovery doesn't switch a consumer that it can't find."
     subjects = inventory_of(ctx).get(GAP_SUBJECTS) or {}
     gaps = [str(gap) for gap in inventory_of(ctx).get("gaps") or ()]
-    principals = [gap for gap in gaps if principal_of(gap)]
-    unchecked_scopes = [gap for gap in gaps if not principal_of(gap)]
+    principals = principal_gaps_of(inventory_of(ctx))
+    unchecked_scopes = [gap for gap in gaps if gap not in principals]
     for texts, severity in ((unchecked_scopes, Severity.WARN), (principals, Severity.INFO)):
         if overflow := texts[_MOST_GAPS:]:
             text = f"the inventory of this check lists {len(overflow)} more unchecked scopes"

@@ -81,6 +81,7 @@ from drengine.model.inventory import (
 from drengine.model.keep_known import keep_known, path_of
 from drengine.model.key_users import (
     GAP_SUBJECTS,
+    PRINCIPAL_GAPS,
     InstanceWithKeys,
     KeyUsers,
     Notes,
@@ -525,6 +526,8 @@ async def _read_consumers(
     }
     if subjects:
         members[GAP_SUBJECTS] = subjects
+    if gaps:
+        members[PRINCIPAL_GAPS] = search.principal_gaps
     if search.without_use:
         members["roles_without_key_use"] = sorted(search.without_use)
     return members

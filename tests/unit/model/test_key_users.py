@@ -13,7 +13,14 @@ from drengine.errors import AzureError
 from drengine.model.cloud import Consumer, Instance, InstanceKey, Protector, RoleAssignment
 from drengine.model.consumers import STORAGE_ACCOUNT
 from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
-from drengine.model.key_users import InstanceWithKeys, KeyUsers, gap_text, list_path, with_remedy
+from drengine.model.key_users import (
+    InstanceWithKeys,
+    KeyUsers,
+    gap_text,
+    list_path,
+    principal_gaps_of,
+    with_remedy,
+)
 
 HOST = "hsm.managedhsm.azure.net"
 KEYS = f"https://{HOST}/keys"
@@ -130,3 +137,9 @@ def test_a_gap_names_the_line_or_the_command_that_settles_it():
     assert with_remedy(unread).endswith(
         f"--assignee PRINCIPAL --scope /subscriptions/{SUBSCRIPTION}"
     )
+
+
+def test_only_an_earlier_inventorys_unknown_principals_are_found_by_their_words():
+    gaps = ["principal eve may use every key", "in other words, eve may use every key"]
+    assert principal_gaps_of({"gaps": gaps}) == gaps[:1]
+    assert principal_gaps_of({"gaps": gaps, "principal_gaps": gaps[1:]}) == gaps[1:]
