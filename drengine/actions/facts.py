@@ -17,6 +17,7 @@ from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import read_roles, roles_for_writes
 from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
+from drengine.actions.lookup.planned_backup import backup_folder_of
 from drengine.actions.lookup.storage import (
     folder_facts,
     try_read,
@@ -30,7 +31,7 @@ from drengine.actions.lookup.target import (
     target_hsm,
 )
 from drengine.ceremony.documents.domain import inspect_restore_blob
-from drengine.errors import AzureError, GuardError
+from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.catalogue import Needs
 from drengine.model.cloud import DeletedHsm, HsmResource, find_named
 from drengine.model.gather import each, gather
@@ -54,7 +55,6 @@ from drengine.model.shapes.hsm_facts import (
     SourceHsm,
     TargetHsm,
 )
-from drengine.model.shapes.plan import backup_folder_of
 from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
@@ -297,7 +297,7 @@ async def observe_restore_blob(ctx: StepContext) -> DeliveredBlob:
 
 async def observe_backup(ctx: StepContext) -> FolderListing:
     """Return the facts of the planned backup folder, as it is in storage now."""
-    folder = str(backup_folder_of(ctx.plan) or ctx.values.get("folder") or "")
+    folder = str(backup_folder_of(ctx) or ctx.values.get("folder") or "")
     return await folder_facts(ctx, folder)
 
 
@@ -309,7 +309,7 @@ async def observe_target_backup(ctx: StepContext) -> dict[str, Any]:
     """
     for outputs in ctx.outputs.values():
         folder = str(outputs.get("folder", ""))
-        if folder and folder != backup_folder_of(ctx.plan):
+        if folder and folder != backup_folder_of(ctx):
             return dict(await folder_facts(with_writable_container(ctx), folder))
     return {"folder": "", "blobs": 0}
 
@@ -442,8 +442,16 @@ def _step_group(ctx: StepContext) -> PlannedGroup:
     group of the plan's discovery `pair` is used.
     """
     group: PlannedGroup | None = ctx.inputs.get("group") or ctx.values.get("group")
+    if group:
+        return group
+    pair = ctx.plan.get("pair")
+    if not pair:
+        raise InputError(
+            "this step reads a group of instances, but was given none; nothing was sent for it",
+            hint="Plan again with a runbook that passes `group` to the step.",
+        )
     # The facts read only the members that the group of a vault pair has, too.
-    return group or cast("PlannedGroup", ctx.plan["pair"]["group"])
+    return cast("PlannedGroup", pair["group"])
 
 
 def _member_ids(ctx: StepContext) -> list[str]:
@@ -508,7 +516,7 @@ async def observe_planned(ctx: StepContext) -> PlannedCopy:
         "target": inputs.get("target_hsm"),
         "resource_group": inputs.get("resource_group"),
         "location": inputs.get("location"),
-        "backup": backup_folder_of(ctx.plan),
+        "backup": backup_folder_of(ctx),
         "container": inputs.get("container_url"),
         "storage": str(storage),
     }

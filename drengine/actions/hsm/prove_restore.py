@@ -27,6 +27,7 @@ from drengine.actions.lookup.inventory import (
     keys_with_roles,
     public_digest,
 )
+from drengine.actions.lookup.planned_backup import backup_taken_at
 from drengine.actions.lookup.target import keys_of
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
@@ -41,7 +42,6 @@ from drengine.model.ids import is_same_id
 from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry, RoleEntry
 from drengine.model.known_inputs import as_names
 from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE
-from drengine.model.shapes.plan import backup_taken_at
 from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
 from drengine.rules.roles import MAX_ROLES_SHOWN, removal_caution, removal_command, role_name
 from drengine.shell import command
@@ -301,7 +301,7 @@ def _why_missing(ctx: StepContext, removed: str, added: str) -> str:
     """
     if not ctx.plan.get("backup"):
         return f"They were {removed} after the inventory was taken."
-    taken = backup_taken_at(ctx.plan) or "time unknown"
+    taken = backup_taken_at(ctx) or "time unknown"
     if is_older_than_backup(ctx):
         return f"The backup ({taken}) is younger than the inventory: they were {removed} before it."
     return f"They were {added} after the backup ({taken}), or {removed} before it."

@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from typing import Any, Final, cast
 
 from drengine.actions.action import Objects, StepContext
+from drengine.actions.lookup.planned_backup import backup_taken_at
 from drengine.errors import InputError, InputFileError
 from drengine.model.canonical import JsonObject, decode, encode, sha256_hex
 from drengine.model.cloud import KeyVersion
 from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
-from drengine.model.shapes.plan import backup_taken_at
 from drengine.model.times import instant_ms, typed_ms, utc_text
 
 WHERE_IT_IS_LOST: Final = (
@@ -121,7 +121,7 @@ def is_older_than_backup(ctx: StepContext) -> bool:
     If so, whatever the backup lacks was removed between the two.
     """
     inventory_ms = instant_ms(inventory_if_any(ctx).get("taken_at"))
-    backup_ms = instant_ms(backup_taken_at(ctx.plan))
+    backup_ms = instant_ms(backup_taken_at(ctx))
     return inventory_ms is not None and backup_ms is not None and inventory_ms < backup_ms
 
 

@@ -7,10 +7,10 @@ looks for the cause: a failover, or a key version or role that the HSM lacks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from drengine.actions.action import (
     Absent,
@@ -59,6 +59,7 @@ from drengine.model.keep_known import last_read_at
 from drengine.model.known_inputs import given_object
 from drengine.model.listeners import LostListener, listener_outputs
 from drengine.model.outcome import LOSSES, Loss
+from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 from drengine.shell import command
@@ -73,7 +74,7 @@ _LOST_WHEN_LATE: Final = ManualTask(
 )
 
 
-async def find_secondaries(ctx: StepContext, groups: Iterable[Mapping[str, Any]]) -> frozenset[str]:
+async def find_secondaries(ctx: StepContext, groups: Iterable[PlannedGroup]) -> frozenset[str]:
     """Return the ids of the secondary instances of the plan's groups, in lower case.
 
     A failover group may be gone by now: Azure removes it when the key is lost, or when the key is
@@ -83,7 +84,7 @@ async def find_secondaries(ctx: StepContext, groups: Iterable[Mapping[str, Any]]
     return frozenset(instance.lower() for secondaries in by_group for instance in secondaries)
 
 
-async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Sequence[str]:
+async def _find_secondaries_of(ctx: StepContext, group: PlannedGroup) -> Sequence[str]:
     """Return the ids of the members of a planned group whose databases are only replicas.
 
     For a failover group, that is its secondary, or its last one if the group is gone. An instance
@@ -114,7 +115,7 @@ async def _find_secondaries_of(ctx: StepContext, group: Mapping[str, Any]) -> Se
     return [member for member in members if member.lower() in recorded_secondaries]
 
 
-def inaccessible_before_incident(ctx: StepContext, group: Mapping[str, Any]) -> frozenset[str]:
+def inaccessible_before_incident(ctx: StepContext, group: PlannedGroup) -> frozenset[str]:
     """Return a standalone instance's databases that were inaccessible before this incident.
 
     An earlier incident leaves such databases on a former secondary. The names are in lower case.
@@ -160,7 +161,7 @@ def report_earlier_loss(ctx: StepContext, databases: Sequence[str]) -> tuple[Fin
 
 
 def report_reseeding(
-    ctx: StepContext, group: Mapping[str, Any], databases: Sequence[str]
+    ctx: StepContext, group: PlannedGroup, databases: Sequence[str]
 ) -> tuple[Finding, ManualTask]:
     """Return the warning and the task for the databases of a secondary that aren't online yet."""
     failover_group = group.get("failover_group") or {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from math import inf
 
 from drengine.actions.action import StepContext
@@ -11,7 +12,6 @@ from drengine.model.database_status import StatusHistory, is_online, why_not_awa
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory
 from drengine.model.keep_known import last_read_at
-from drengine.model.known_inputs import given_object
 from drengine.model.times import instant_ms
 
 
@@ -46,8 +46,9 @@ def why_out_of_service(
 
 def _loss_ms(ctx: StepContext) -> int | None:
     """Return when the loss began; None in a run that follows no loss, such as a failback."""
-    recovery = given_object(ctx.plan, "recovery")  # only a follow-up run has one
-    return instant_ms(ctx.inputs.get("incident_at") or recovery.get("incident_at"))
+    recovery = ctx.plan.get("recovery")  # another runbook may have its own discovery of this name
+    followed_incident_at = recovery.get("incident_at") if isinstance(recovery, Mapping) else None
+    return instant_ms(ctx.inputs.get("incident_at") or followed_incident_at)
 
 
 def _recorded_status(inventory: Inventory, instance_id: str, name: str) -> str:

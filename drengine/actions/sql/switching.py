@@ -20,6 +20,7 @@ from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_ov
 from drengine.actions.key_use.instances import SECONDARY, as_instance, is_among, short_name
 from drengine.actions.key_use.stopped_instances import find_started
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
+from drengine.actions.lookup.planned_backup import backup_taken_at
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import is_elsewhere, key_parts, target_hsm
 from drengine.actions.lookup.target_keys import (
@@ -39,7 +40,7 @@ from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.model.keep_known import kept_resources
 from drengine.model.known_inputs import as_names, given_object
 from drengine.model.outage import date_losses, first_loss, newest_outage
-from drengine.model.shapes.plan import backup_taken_at
+from drengine.model.shapes.groups import GroupMember, PlannedGroup
 from drengine.model.stopped import is_stopped
 from drengine.model.times import DAY_MS, instant_ms, utc_text
 
@@ -149,7 +150,7 @@ def _unplanned_names(
     ctx: StepContext,
     inventory: Inventory,
     recorded: Mapping[str, InstanceEntry],
-    members: Iterable[Mapping[str, Any]],
+    members: Iterable[GroupMember],
 ) -> list[str]:
     """Return the names of the recorded instances that aren't switched, stopped or written off.
 
@@ -199,9 +200,7 @@ def _roles_not_restored(ctx: StepContext, recorded: Collection[str]) -> list[dic
     return roles
 
 
-def _unusable_old_versions(
-    keys: TargetKeys, member: Mapping[str, Any], protector: str
-) -> list[str]:
+def _unusable_old_versions(keys: TargetKeys, member: GroupMember, protector: str) -> list[str]:
     """Return "KEY/VERSION reason" for each linked version that is disabled or not valid now.
 
     The protector's own version is left out, and so are versions that the target doesn't have.
@@ -220,7 +219,7 @@ def _unusable_old_versions(
 
 
 async def _secondaries_without_primary(
-    ctx: StepContext, groups: Sequence[Mapping[str, Any]]
+    ctx: StepContext, groups: Sequence[PlannedGroup]
 ) -> list[dict[str, str]]:
     """Return the secondaries whose primary is written off, and that no one has made primary yet."""
     secondaries = []
@@ -333,7 +332,7 @@ async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[
     inventory = inventory_if_any(ctx)
     if not inventory:  # nothing shows what the backup contains
         return TargetKeys(ctx.target.host, ctx.now_ms, None), False
-    backup_ms = instant_ms(backup_taken_at(ctx.plan))
+    backup_ms = instant_ms(backup_taken_at(ctx))
     versions: dict[str, list[KeyVersion]] = {}
     for key in inventory["keys"]:
         if backup_ms is None or int(key.get("created") or 0) * 1000 <= backup_ms:
@@ -393,7 +392,7 @@ def _explain_missing_version(ctx: StepContext, version: str) -> str:
     """Return why a key version is not expected on a target that is not restored yet."""
     inventory = inventory_if_any(ctx)
     inventory_at = str(inventory.get("taken_at"))
-    backup_at = backup_taken_at(ctx.plan)
+    backup_at = backup_taken_at(ctx)
     is_recorded = any(str(key["version"]) == version for key in inventory["keys"])
     not_recorded = f"is not in the inventory of {inventory_at}"
     if not backup_at:
@@ -486,7 +485,7 @@ async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
     return facts
 
 
-def _instances_on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, Any]]) -> list[str]:
+def _instances_on_cached_keys(ctx: StepContext, members: Iterable[GroupMember]) -> list[str]:
     """Return the names of the instances that depend on a cached key until they are switched.
 
     These are all members whose protector isn't known to be on another HSM. The result is empty in
@@ -503,9 +502,7 @@ def _instances_on_cached_keys(ctx: StepContext, members: Iterable[Mapping[str, A
     )
 
 
-async def _read_inaccessible(
-    ctx: StepContext, member: Mapping[str, Any]
-) -> Sequence[Database] | None:
+async def _read_inaccessible(ctx: StepContext, member: GroupMember) -> Sequence[Database] | None:
     """Return an instance's inaccessible databases; None if they can't be listed."""
     try:
         return await ctx.cloud.sql.inaccessible(str(member["id"]))

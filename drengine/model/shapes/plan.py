@@ -67,18 +67,6 @@ class Discovered(TypedDict, total=False):
     terraform: list[TerraformResource]
 
 
-def backup_taken_at(plan: Discovered) -> str:
-    """Return when the planned backup was taken, as UTC text; empty if there is none or unknown."""
-    backup = plan.get("backup")
-    return backup.get("taken_at", "") if backup else ""
-
-
-def backup_folder_of(plan: Discovered) -> str | None:
-    """Return the folder of the planned backup; None if the plan has none."""
-    backup = plan.get("backup")
-    return backup.get("folder") if backup else None
-
-
 def as_discovered(results: JsonObject) -> Discovered:
     """Return the results of a plan's discoveries with their types. Nothing is checked or copied.
 

@@ -117,6 +117,9 @@ OF_ANY_TYPE = {
     ("action securitydomain.exchange_key", "public_access"),
     ("action proof.databases", "incident_at"),
     ("action proof.databases", "write_off_reason"),
+    ("action code.instructions", "recovery.inspect"),
+    ("action proof.databases", "recovery.inspect"),
+    ("action sql.lost_settings", "recovery.inspect"),
     ("fact planned-groups", "write_off_reason"),
     ("fact operator-rights", "target_hsm"),
 }
