@@ -13,6 +13,7 @@ from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.cached_reads import without_cached_responses
+from drengine.actions.declared_loss import read_declared_loss
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.inventory import missing_members, read_inventory
 from drengine.actions.lookup.lineage import (
@@ -37,7 +38,6 @@ from drengine.actions.lookup.storage import (
     uses_delegated_sas,
     with_writable_container,
 )
-from drengine.actions.regions.declared_loss import read_declared_loss
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.errors import AzureError, InputError, InputFileError
 from drengine.model.backup_folders import (

@@ -12,7 +12,15 @@ from dataclasses import dataclass, field
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
-from drengine.actions import closing, discovery, facts, people_work, permissions, run_command
+from drengine.actions import (
+    closing,
+    declared_loss,
+    discovery,
+    facts,
+    people_work,
+    permissions,
+    run_command,
+)
 from drengine.actions.action import Action, DiscoverySpec, FactSpec, Registry
 from drengine.actions.backups import backup, living
 from drengine.actions.consumers import find, prove_users, repoint_consumer
@@ -41,7 +49,7 @@ from drengine.actions.hsm import (
 )
 from drengine.actions.keys import backups, replace_key, retire_key, retiring
 from drengine.actions.lookup import storage
-from drengine.actions.regions import add_region, declared_loss, region_lost
+from drengine.actions.regions import add_region, region_lost
 from drengine.actions.sql import (
     databases,
     fail_over,

@@ -32,6 +32,7 @@ from drengine.actions.backups.backup import (
     RestoreHsm,
     folders_if_listed,
 )
+from drengine.actions.declared_loss import DECLARED
 from drengine.actions.discovery import LATEST, NAME_THE_FOLDER, discover_backup
 from drengine.actions.hsm.failback import key_versions
 from drengine.actions.key_use.key_users import gap_task
@@ -46,7 +47,6 @@ from drengine.actions.lookup.storage import (
     with_writable_container,
 )
 from drengine.actions.lookup.target import key_parts, refuse_if_superseded, run_holder_tag, was_sent
-from drengine.actions.regions.declared_loss import DECLARED
 from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of

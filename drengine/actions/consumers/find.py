@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
+from drengine.actions.declared_loss import DECLARED, read_declared_loss
 from drengine.actions.key_use.key_users import find_users, with_roles_of
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
-from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import NamedHsm

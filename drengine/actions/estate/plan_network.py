@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
+from drengine.actions.declared_loss import DECLARED, read_declared_loss
 from drengine.actions.estate.put_back import survey_planned
 from drengine.actions.hsm.network import is_private_hsm, recorded_rules
 from drengine.actions.inventory.compare_endpoints import (
@@ -26,7 +27,6 @@ from drengine.actions.inventory.read_endpoints import address_of, has_unknown_dn
 from drengine.actions.inventory.refusals import find_target_locks
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.storage import try_read
-from drengine.actions.regions.declared_loss import DECLARED, read_declared_loss
 from drengine.errors import AzureError, InputError
 from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
 from drengine.model.catalogue import Parameter

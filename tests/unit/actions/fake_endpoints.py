@@ -102,7 +102,7 @@ def planned(azure: Azure, *recorded: Endpoint, hsm: str = "target", **inputs: An
     ctx = context(azure, inventory=inventory, inputs=given, steps=steps)
     values = {"hsm": hsm, "only_from": given["operator_addresses"], **ctx.inputs}
     nothing_responds = AsyncMock(return_value=KeyUsers((), ()))
-    with patch("drengine.actions.regions.declared_loss.find_users", nothing_responds):
+    with patch("drengine.actions.declared_loss.find_users", nothing_responds):
         network = asyncio.run(REGISTRY.discoverers["hsm.network"](replace(ctx, values=values)))
     return replace(ctx, plan={"network": network}, values={"kind": "endpoints"})
 

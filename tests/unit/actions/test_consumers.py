@@ -214,7 +214,7 @@ def test_a_region_is_lost_with_its_hsm_unless_an_instance_there_still_works(
     )
     consumers = (consumer("files", STORAGE_ACCOUNT, "westeurope"), consumer("srv", SQL_SERVER))
     users = KeyUsers(consumers, ("s",), instances=(instance,), host="source.managedhsm.azure.net")
-    for module in ("consumers.find", "regions.declared_loss"):
+    for module in ("consumers.find", "declared_loss"):
         monkeypatch.setattr(f"drengine.actions.{module}.find_users", AsyncMock(return_value=users))
     cloud = SimpleNamespace(hsms=SimpleNamespace(all=AsyncMock(return_value=[])))
     ctx = context(cloud, inventory={"hsm": {"location": "westeurope"}})
