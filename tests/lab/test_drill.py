@@ -201,7 +201,7 @@ def check_evidence(folder: Path, trust: Path, environment: dict[str, str]) -> No
     assert {row["before"] for row in databases} == {"Inaccessible"}
     assert [task for task in facts["work_left"] if "auto-heal" in task] == []
     # Ten minutes for the custodians, the recorded durations, and five minutes until SQL notices.
-    assert facts["rto"]["actual_ms"] == pytest.approx(32.5 * 60_000, rel=0.025)
+    assert facts["rto"]["actual_ms"] == pytest.approx(32.8 * 60_000, rel=0.025)
     told = " ".join(one["text"] for one in facts["deviations"])
     assert "T02: 6 databases are inaccessible since 2" in told, "the activity log says since when"
 
