@@ -117,7 +117,7 @@ def accepted_ids(value: Json) -> set[str]:
     return {name.strip().lower() for name in as_names(value)}
 
 
-def with_item_id(text: str, planned_change: Mapping[str, str]) -> str:
+def with_item_id(text: str, planned_change: Mapping[str, object]) -> str:
     """Return `text` followed by the id with which a person can accept a planned change as missing.
 
     Plans of earlier releases have no ids; the text is then unchanged.

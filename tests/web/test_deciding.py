@@ -12,6 +12,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 import pytest
 from support.gated_run import Place
+from support.markup import unwrapped
 from support.soft_passkey import SoftPasskey
 from web.approver import Approver
 from web.conftest import faults_of
@@ -233,7 +234,7 @@ def test_a_rejection_needs_a_reason_and_is_signed(served, new_place):
     bare = ada.post("/decide", run=place.chain.run, step="agree", by="ada", decision="reject")
     assert (bare[0], "A rejection needs a reason" in bare[1]) == (400, True)
     path, signed = ada.prepare(place, "reject")
-    assert "Rejection of agree by ada is submitted" in ada.post(path, **signed)[1]
+    assert "Rejection of agree by ada is submitted" in unwrapped(ada.post(path, **signed)[1])
     assert place.record_signals().type is R.GATE_REJECTED
 
 

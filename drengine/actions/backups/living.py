@@ -363,7 +363,8 @@ async def _read_protector_uri(ctx: StepContext, member: GroupMember) -> str:
     except AzureError as error:
         if error.transient:
             raise
-        return str((member.get("protector") or {}).get("uri") or "")
+        planned = member.get("protector")
+        return str(planned.get("uri") or "") if planned else ""
 
 
 class OfLivingHsm(OfOneHsm):

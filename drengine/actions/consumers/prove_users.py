@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.consumers.find import find_predecessor_gaps, list_known_consumers, regions_of
@@ -37,8 +37,10 @@ from drengine.model.findings import Finding, block, format_count, format_names, 
 from drengine.model.follow_up import CONSUMERS, PROTECTORS
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
+from drengine.model.inventory import InstanceEntry
 from drengine.model.key_state import Cause, HasKey, KeyState, count_with_key, format_key_count
 from drengine.model.key_users import InstanceWithKeys, KeyUsers, gap_text
+from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.tasks import DATABASE_OWNER, LATE_SWITCH, ManualTask, task_id
 from drengine.shell import command
 
@@ -137,11 +139,13 @@ class _LostHsmConsumers:
         ctx = self._ctx
         inventory = inventory_if_any(ctx)
         planned = [member for group in _planned_groups(ctx) for member in group["members"]]
+        # The search reads only the members that a plan's instance shares with an inventory's.
+        instances = cast("list[InstanceEntry]", [*planned, *(inventory.get("instances") or ())])
         return await find_users(
             ctx.cloud,
             ctx.where,
             self._lost.name,
-            inventory={**inventory, "instances": [*planned, *(inventory.get("instances") or ())]},
+            inventory={**inventory, "instances": instances},
             only_likely=only_likely,
             skipped=self._written_off,
         )
@@ -334,7 +338,7 @@ def _member_ids(group: FailoverGroup) -> set[str]:
     return {group.primary.lower(), group.secondary.lower()}
 
 
-def _planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def _planned_groups(ctx: StepContext) -> Sequence[PlannedGroup]:
     return ctx.values.get("groups") or ()
 
 

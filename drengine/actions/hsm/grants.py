@@ -13,7 +13,7 @@ import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import (
     Absent,
@@ -45,6 +45,7 @@ from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import RoleEntry
 from drengine.model.known_inputs import given_object
+from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.shapes.hsm_facts import BackupIdentity, RestoredRoles, RoleRow
 
 MOST_ROLES: Final = 50
@@ -519,15 +520,15 @@ async def _poll_validation(ctx: StepContext, operation: Operation) -> OperationS
     return replace(status, state=OperationState.SUCCEEDED, result=result)
 
 
-def planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def planned_groups(ctx: StepContext) -> Sequence[PlannedGroup]:
     """Return the groups of instances that a run switches: those of its plan, or its only one."""
     group = given_object(ctx.inputs, "group")
     if group and "groups" not in ctx.plan:
-        return [group]
+        return [cast("PlannedGroup", group)]
     return ctx.plan.get("groups") or ()
 
 
-def _key_sharing_groups(ctx: StepContext) -> Iterator[list[Mapping[str, Any]]]:
+def _key_sharing_groups(ctx: StepContext) -> Iterator[Sequence[Mapping[str, Any]]]:
     """Yield the members of each planned group of instances, then each other consumer by itself."""
     yield from (group["members"] for group in planned_groups(ctx))
     if consumers := ctx.plan.get("consumers"):

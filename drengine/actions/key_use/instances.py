@@ -68,9 +68,10 @@ async def read_roles(ctx: StepContext, group: PlannedGroup) -> dict[str, str]:
         AzureError: a region refused the read, or the group wasn't found and a region was down.
     """
     members = group["members"]
-    if not group.get("failover_group"):
+    planned = group.get("failover_group")
+    if not planned:
         return {PRIMARY: str(members[0]["id"])}
-    name = str(group["failover_group"]["name"]).lower()
+    name = str(planned["name"]).lower()
     failure: AzureError | None = None
     for member in sorted(members, key=lambda member: str(member["location"])):
         try:

@@ -21,7 +21,13 @@ from drengine.model.consumers import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consu
 from drengine.model.gather import each, gather, read_subscriptions
 from drengine.model.hsm_roles import BUILT_IN, allows_key_use
 from drengine.model.ids import is_same_id, part_of_id
-from drengine.model.inventory import InstanceKeyEntry, Inventory, ProtectorEntry, ResourceEntry
+from drengine.model.inventory import (
+    InstanceEntry,
+    InstanceKeyEntry,
+    Inventory,
+    ProtectorEntry,
+    ResourceEntry,
+)
 from drengine.model.key_users import (
     InstanceWithKeys,
     KeyUsers,
@@ -295,7 +301,7 @@ class _ConsumerSearch:
                 return await self._cloud.sql.get(str(record["id"]))
             except AzureError as error:
                 self.errors[str(record["id"]).lower()] = error
-                return as_instance(record)
+                return as_instance(cast("InstanceEntry", record))
 
         listed_ids = {instance.id.lower() for instance in listed}
         records = {str(record["id"]).lower(): record for record in known}

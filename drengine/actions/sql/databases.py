@@ -102,7 +102,8 @@ async def _find_secondaries_of(ctx: StepContext, group: PlannedGroup) -> Sequenc
     if group.get("written_off"):
         return ()  # its partner is written off, so its databases are no longer copies
     # `elsewhere` describes a partner that the plan couldn't reach; `role` is the member's own.
-    if (group.get("elsewhere") or {}).get("role") == SECONDARY:
+    elsewhere = group.get("elsewhere")
+    if elsewhere and elsewhere.get("role") == SECONDARY:
         # Its primary can't be read. The roles may have changed since the plan was made.
         views = await ctx.cloud.sql.failover_groups([as_instance(group["members"][0])])
         primaries = {view.primary.lower() for view in views}
@@ -164,8 +165,9 @@ def report_reseeding(
     ctx: StepContext, group: PlannedGroup, databases: Sequence[str]
 ) -> tuple[Finding, ManualTask]:
     """Return the warning and the task for the databases of a secondary that aren't online yet."""
-    failover_group = group.get("failover_group") or {}
-    name = str(failover_group.get("name") or "the failover group")
+    failover_group = group.get("failover_group")
+    resource = str(failover_group.get("name") or "") if failover_group else ""
+    name = resource or "the failover group"
     text = (
         f"{format_count(len(databases), 'database')} of the secondary may need reseeding:"
         f" {format_names(databases)}. Run mhsm-protect-again, which checks that they are only"
@@ -180,7 +182,6 @@ def report_reseeding(
         f" first.   {protect_command(ctx.root, ctx.run_class)}",
     )
     identity = task_id("reseed", *sorted(databases))
-    resource = str(failover_group.get("name") or "")
     return warning, ManualTask(identity, "", text, kinds=(FAILOVER_GROUPS,), resource=resource)
 
 

@@ -7,7 +7,7 @@ or may report an outdated role.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import (
     Absent,
@@ -234,7 +234,7 @@ def _member_in(group: PlannedGroup, region: str) -> GroupMember:
     members = (
         member for member in group["members"] if region_key(str(member["location"])) == region
     )
-    return next(members, {})
+    return next(members, cast("GroupMember", {}))
 
 
 def _failover_outputs(ctx: StepContext) -> dict[str, str]:

@@ -36,7 +36,7 @@ from drengine.model.fail_back import (
 )
 from drengine.model.gather import each, gather
 from drengine.model.ids import group_of, is_same_id, part_of_id
-from drengine.model.inventory import FailoverGroupEntry, Inventory, objects_in
+from drengine.model.inventory import FailoverGroupEntry, InstanceEntry, Inventory, objects_in
 from drengine.model.keep_known import last_read_at
 from drengine.model.shapes.groups import PlannedGroup
 from drengine.model.times import instant_ms, utc_seconds
@@ -190,7 +190,7 @@ async def find_failovers(ctx: StepContext, group: RecordedGroup) -> Failovers:
 
 async def read_views(ctx: StepContext, instance: str, location: str) -> Sequence[FailoverGroup]:
     """Return the failover groups of an instance's resource group, as its region sees them."""
-    member = {
+    member: InstanceEntry = {
         "id": instance,
         "name": short_name(instance),
         "location": location,
@@ -326,10 +326,11 @@ async def fail_back_hint(ctx: StepContext, group: PlannedGroup, primary: str, co
         code: Azure's error code. A primary that was a secondary can fail with another code than
             `ROLE_MISMATCH`, because its replication link is broken, too.
     """
-    if not group.get("failover_group"):
+    failover_group = group.get("failover_group")
+    if not failover_group:
         return ""
     (partner,) = (member for member in group["members"] if not is_same_id(member["id"], primary))
-    fail_back_args = group["failover_group"]["name"], partner["id"], partner["location"]
+    fail_back_args = failover_group["name"], partner["id"], partner["location"]
     if code == ROLE_MISMATCH:
         return fail_back_command(*fail_back_args, is_certain=True)
     deadline = asyncio.get_running_loop().time() + _READ_SECONDS
@@ -370,9 +371,10 @@ def _planned_groups_as_recorded(
     }
     for group in planned:
         ids = [str(member["id"]) for member in group["members"]]
-        if group.get("failover_group") and frozenset(map(str.lower, ids)) not in recorded_pairs:
+        failover_group = group.get("failover_group")
+        if failover_group and frozenset(map(str.lower, ids)) not in recorded_pairs:
             # The plan's roles are no record: they may be the result of the failover in question.
-            name = group["failover_group"]["name"]
+            name = failover_group["name"]
             groups.append(RecordedGroup(name, ids[0], ids[1], "", "", since=""))
     return groups
 

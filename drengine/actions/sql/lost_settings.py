@@ -204,13 +204,16 @@ async def _find_lost_group(ctx: StepContext, group: PlannedGroup) -> list[_LostS
 
     The result is empty if it still exists, and for a standalone instance.
     """
+    failover_group = group.get("failover_group")
+    if not failover_group:
+        return []
     try:
         await read_roles(ctx, group)
     except GuardError:
         # The failover group no longer exists.
         members = {str(member["id"]): member for member in group["members"]}
         primary, secondary = await former_roles(ctx, group)
-        name = group["failover_group"]["name"]
+        name = failover_group["name"]
         return [await _describe_lost_group(ctx, name, members[primary], members[secondary])]
     return []
 

@@ -102,7 +102,7 @@ class _Member:
         return str((self.inventory.get("protector") or {}).get("thumbprint", ""))
 
 
-def _all_groups(ctx: StepContext) -> list[Mapping[str, Any]]:
+def _all_groups(ctx: StepContext) -> list[PlannedGroup]:
     """Return the groups of the plan, and those that the run has found and switched since."""
     return [*ctx.values["groups"], *(ctx.values.get("late_groups") or ())]
 
@@ -125,12 +125,13 @@ def _load_member(planned: GroupMember, recorded: InstanceEntry) -> _Member:
     statuses = {str(database["name"]).lower(): str(database["status"]) for database in in_plan}
     entries = {str(database["name"]).lower(): database for database in in_inventory}
     names = [str(database["name"]) for database in (*in_inventory, *in_plan)]
+    protector = planned.get("protector")
     return _Member(
         id=str(planned["id"]),
         inventory=recorded,
         planned=statuses,
         recorded=entries,
-        protector=str((planned.get("protector") or {}).get("uri") or ""),
+        protector=str(protector.get("uri") or "") if protector else "",
         names={name.lower(): name for name in names},
     )
 

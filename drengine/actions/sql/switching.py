@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_over_role_limit
@@ -48,27 +48,27 @@ _MAX_COMBINED_NAME_LENGTH: Final = 94
 """The most characters in the names of HSM and key together. Source: "Rotate the TDE protector"."""
 
 
-def switched_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def switched_groups(ctx: StepContext) -> Sequence[PlannedGroup]:
     """Return the groups that the run switches.
 
     That is the one group of a child run, or else the plan's groups. Without such a plan, each
     instance of the inventory counts as a group, if the HSM protects SQL.
     """
     if group := given_object(ctx.inputs, "group"):
-        return [group]
+        return [cast("PlannedGroup", group)]
     if "groups" in ctx.plan:
         return ctx.plan["groups"] or ()
     if not ctx.inputs.get("protects_sql"):
         return ()
     written_off = as_names(ctx.inputs.get("written_off_instances"))
     return [
-        {"name": instance["name"], "members": [instance]}
+        cast("PlannedGroup", {"name": instance["name"], "members": [instance]})
         for instance in inventory_if_any(ctx).get("instances") or ()
         if not is_among(instance["id"], written_off)
     ]
 
 
-def _planned_groups(ctx: StepContext) -> Sequence[Mapping[str, Any]]:
+def _planned_groups(ctx: StepContext) -> Sequence[PlannedGroup]:
     """Return the groups of the child run or the plan, whose identities the run assigns roles to.
 
     Unlike `switched_groups`, this doesn't fall back on the instances of the inventory.
@@ -224,8 +224,8 @@ async def _secondaries_without_primary(
     """Return the secondaries whose primary is written off, and that no one has made primary yet."""
     secondaries = []
     for group in groups:
-        written_off = group.get("written_off") or {}
-        if written_off.get("role") != SECONDARY:
+        written_off = group.get("written_off")
+        if not written_off or written_off.get("role") != SECONDARY:
             continue
         (member,) = group["members"]
         try:
@@ -236,7 +236,7 @@ async def _secondaries_without_primary(
             roles = [view.role for view in views if view.name == written_off["failover_group"]]
         if any(role.lower() == SECONDARY.lower() for role in roles):
             place = {part: str(member[part]) for part in ("name", "resource_group", "location")}
-            secondaries.append({**written_off, **place})
+            secondaries.append({**cast("dict[str, str]", written_off), **place})
     return secondaries
 
 
@@ -498,7 +498,7 @@ def _instances_on_cached_keys(ctx: StepContext, members: Iterable[GroupMember]) 
     return sorted(
         str(member["name"])
         for member in members
-        if (member.get("protector") or {}).get("moves") is not False
+        if not member.get("protector") or member["protector"].get("moves") is not False
     )
 
 

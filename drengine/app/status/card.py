@@ -365,7 +365,9 @@ def _custodian_contacts(plan: Plan, folder: Path | None, now_ms: int) -> Iterato
         return
     register = read_register(folder)
     domain = as_discovered(plan.root.discovery).get("domain")
-    thumbprints = domain.get("custodians", ()) if isinstance(domain, Mapping) else ()
+    if not isinstance(domain, Mapping):
+        return
+    thumbprints = domain.get("custodians", ())
     for thumbprint in thumbprints:
         custodian = register.current_enrolment(thumbprint, now_ms)
         if custodian:
