@@ -29,7 +29,6 @@ from campaigns.faults.judge import Verdict, judge, summary
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare, reopen
 from campaigns.faults.trial import Ended, Fault, Trial, exchanges
 from campaigns.plays.questions import choices_of, open_settings
-from campaigns.plays.scenarios import STOPPING_VALUES
 from drengine import failpoints
 
 KILLED_AT = (*failpoints.PLACES,)
@@ -45,7 +44,9 @@ VARIATIONS: dict[str, tuple[Any, ...]] = {
         )
     },
 }
-# A trial's seed picks the value of each. Those after which a person must act are for `make drills`.
+# With these, even a plain rebuild stops and needs a person; `make drills` plays them.
+STOPPING_VALUES = {("key_linked_after_loss", "refuse"), ("protect_before_activation", "refuse")}
+# A trial's seed picks the value of each.
 SWITCHES = VARIATIONS | {
     name: tuple(value for value in choices_of(name) if (name, value) not in STOPPING_VALUES)
     for name in open_settings()

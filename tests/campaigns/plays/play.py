@@ -234,7 +234,8 @@ class Stage(drill._Stage):
         self._remove_requests()
         (self._folder / "plan.json").unlink()
         runbook = self.play.scenario.runbook
-        inputs = super()._write_inputs("inputs.json", runbook, self.inputs | changed_inputs)
+        self.inputs |= changed_inputs
+        inputs = super()._write_inputs("inputs.json", runbook, self.inputs)
         self.ended = self._play(runbook, inputs, lambda _: None)
 
     def recover_again(self, *options: str) -> None:

@@ -160,10 +160,16 @@ def lose_region_with_standby(scene: Scene) -> Values:
 
 def plan_in_surviving_group(stage: Stage) -> None:
     stage.cancel()
-    stage.plan_again(resource_group=stage.status["standby_group"], **WITHOUT_IDENTITY)
+    stage.plan_again(resource_group=SURVIVING_GROUP)
 
 
-WITHOUT_IDENTITY: Final = {"storage_identity": None, "storage_sas": USER_DELEGATION}
+def plan_with_sas(stage: Stage) -> None:
+    stage.cancel()
+    stage.plan_again(storage_identity=None, storage_sas=USER_DELEGATION)
+
+
+SURVIVING_GROUP: Final = "contoso-north"
+UNAVAILABLE: Final = f"The region '{REGION}' is not available"
 LOST_REGION: Final = ("lost_region_reads", "lost_region_lists")
 SHORT_HANG: Final = {"lost_region_hang": 1}
 
@@ -306,16 +312,15 @@ SCENARIOS: Final = (
         "region-leftovers",
         ("lost_region_groups", "lost_region_identities"),
         FAILOVER,
-        WITH_GROUP,
-        settings={"lost_region_reads": "fail"},
-        is_crossed=True,
+        replace(
+            WITH_GROUP,
+            groups=(replace(WITH_GROUP.groups[0], secondary_resource_group=SURVIVING_GROUP),),
+        ),
         stops={
-            ("lost_region_groups", "read-only"): Stop(("westeurope",), plan_in_surviving_group),
+            ("lost_region_groups", "read-only"): Stop((UNAVAILABLE,), plan_in_surviving_group),
+            ("lost_region_identities", "unassignable"): Stop((UNAVAILABLE,), plan_with_sas),
         },
     ),
 )
 
 PLAYS: Final = tuple(play for scenario in SCENARIOS for play in generate_plays(scenario))
-
-STOPPING_VALUES: Final = frozenset(choice for scenario in SCENARIOS for choice in scenario.stops)
-"""The pairs of setting and value with which a run may stop, and need a person."""

@@ -11,7 +11,7 @@ from campaigns.plays.play import hold
 from campaigns.plays.questions import open_settings
 from campaigns.plays.scenarios import PLAYS, SCENARIOS
 
-SEED = 1
+SEED = 1105
 SAMPLE_SIZE = 2
 CHOSEN = (
     PLAYS if os.environ.get("DRENGINE_DRILLS") else random.Random(SEED).sample(PLAYS, SAMPLE_SIZE)
