@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 
 import pytest
@@ -23,6 +24,7 @@ def zone(start_lab: Any) -> Iterator[Any]:
     yield from start_lab(estate=found.spec, settings=found.settings)
 
 
+@cache  # the list fails while a region is lost
 def find(lab: Any, path: str, name: str) -> str:
     """Return the id of the resource with a name, from a list in each subscription that has one."""
     subscriptions = lab.call("GET", f"{ARM}/subscriptions?api-version=2022-12-01")[2]["value"]
