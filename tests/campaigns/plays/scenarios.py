@@ -171,7 +171,6 @@ def plan_with_sas(stage: Stage) -> None:
 SURVIVING_GROUP: Final = "contoso-north"
 UNAVAILABLE: Final = f"The region '{REGION}' is not available"
 LOST_REGION: Final = ("lost_region_reads", "lost_region_lists")
-SHORT_HANG: Final = {"lost_region_hang": 1}
 
 SCENARIOS: Final = (
     Scenario(
@@ -295,15 +294,12 @@ SCENARIOS: Final = (
             )
         },
     ),
-    Scenario(
-        "region-failover", LOST_REGION, FAILOVER, WITH_GROUP, settings=SHORT_HANG, is_crossed=True
-    ),
+    Scenario("region-failover", LOST_REGION, FAILOVER, WITH_GROUP, is_crossed=True),
     Scenario(
         "region-takeover",
         LOST_REGION,
         TAKEOVER,
         WITH_GROUP_ELSEWHERE,
-        settings=SHORT_HANG,
         inputs={"written_off": SOURCE},
         loss=lose_region_with_standby,
         is_crossed=True,

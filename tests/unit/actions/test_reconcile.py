@@ -549,7 +549,7 @@ class Refusing(World):
 @pytest.mark.parametrize(
     ("folders", "hint"),
     [
-        ([YOUNG, AGED], "younger. If the refusal is about that: after 2026-11-19T00:30:00Z"),
+        ([YOUNG, AGED], "In case that is the cause, resume after 2026-11-19T00:30:00Z"),
         ([AGED], ""),
     ],
 )
