@@ -309,6 +309,14 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
             if silence.seconds_for(target, time.monotonic()) == 0:
                 raise _no_response_error(host) from None
             raise _transport_error(flight, f"no response within {seconds:g} s") from None
+        except ServiceResponseError:
+            # A gateway may close the connection before the deadline. If the place has responded
+            # before, the network is the likelier cause, and the read is retried as usual.
+            if seconds is not None:
+                silence.note_drop(target, began, time.monotonic())
+                if silence.seconds_for(target, time.monotonic()) == 0:
+                    raise _no_response_error(host) from None
+            raise
         if flight.status < _FAULTS:  # a gateway sends a 5xx in place of a region that is down
             silence.note_response(target)
         return response

@@ -141,6 +141,18 @@ class Silence:
         if has_hung_before or self._is_suspected(target):
             self._silent_until[place] = now + self._memory_seconds(target)
 
+    def note_drop(self, target: ReadTarget, began: float, now: float) -> None:
+        """Record that a read's connection was closed without a response.
+
+        That also happens on a healthy day, so it counts only while a region is declared lost, and
+        only the second time.
+        """
+        if not self.lost_region:
+            return
+        place = self._place_of(target)
+        if self._hung_at.setdefault(place, now) <= began:
+            self._silent_until[place] = now + self._memory_seconds(target)
+
     def _place_of(self, target: ReadTarget) -> str:
         """Return the service in the target's region, or else the resource itself.
 

@@ -95,3 +95,13 @@ def test_a_run_soon_tries_again_what_is_not_declared_lost():
     silence = watching(is_running=True, lost_region="westeurope")
     later = hang(silence, [f"{SQL}/north-0"]) + RUNNING_MEMORY_SECONDS + 1
     assert silence.seconds_for(target(silence, f"{SQL}/north-0"), later) == SHORT_SECONDS
+
+
+@pytest.mark.parametrize(("lost_region", "seconds"), [("westeurope", 0), ("", FIRST_SECONDS)])
+def test_two_closed_connections_count_as_silence_only_after_a_declared_loss(lost_region, seconds):
+    silence = watching(lost_region=lost_region)
+    instance = target(silence, f"{SQL}/west-0")
+    silence.note_drop(instance, 0, 1)
+    assert silence.seconds_for(instance, 1)
+    silence.note_drop(instance, 2, 3)
+    assert silence.seconds_for(instance, 3) == seconds
