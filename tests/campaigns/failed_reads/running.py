@@ -248,8 +248,11 @@ class RunningCampaign:
     def _list_offline(self) -> tuple[str, ...]:
         with reading(self._stage.lab / "lab.db", self._stage.now_ms) as tx:
             # A secondary that was inaccessible for too long is reseeded by the follow-up run.
-            secondaries = {group["secondary"] for _, group in tx.find(sql.GROUPS)}
-            instances = [key for key, _ in tx.find(sql.INSTANCES) if key not in secondaries]
+            # It is found by its name, because a late heal dissolves the failover group.
+            secondaries = {group.secondary_name for group in _ESTATE.groups}
+            instances = [
+                key for key, doc in tx.find(sql.INSTANCES) if doc["name"] not in secondaries
+            ]
             databases = [database for key in instances for _, database in sql.databases(tx, key)]
         return tuple(database["name"] for database in databases if database["status"] != "Online")
 
