@@ -261,7 +261,7 @@ class Subscription(Protocol):
     async def blob_writers(self, account: str, container_url: str) -> frozenset[str]:
         """Return the principals that have Storage Blob Data Contributor or Owner for a container.
 
-        Only assignments on the container or on its account, whose id is `account`, count.
+        Assignments on the container, on its account (whose id is `account`) and above it count.
         """
 
     async def may_write_blobs(self, principal: str, container_url: str) -> bool:

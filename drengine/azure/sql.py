@@ -287,14 +287,19 @@ class ArmSqlInstances:
         """Ask the instance whether it can use the key, and wait for the result."""
         if not self.tries_keys():
             return KeyValidation(why_untested="this cloud's SQL API has no key validation")
+        validation = await self._validate_in_time(instance, kid)
+        if validation.failure not in NETWORK_CODES:
+            return validation
+        # One lost connection is no outage. But a second try without a result disproves nothing.
+        second_try = await self._validate_in_time(instance, kid)
+        return validation if second_try.why_untested else second_try
+
+    async def _validate_in_time(self, instance: str, kid: str) -> KeyValidation:
         try:
             async with asyncio.timeout(_VALIDATION_SECONDS):
-                validation = await self._validate_once(instance, kid)
-                if validation.failure in NETWORK_CODES:  # one lost connection is no outage
-                    validation = await self._validate_once(instance, kid)
+                return await self._validate_once(instance, kid)
         except TimeoutError:
             return KeyValidation(why_untested="Azure's key validation didn't finish in time")
-        return validation
 
     async def _validate_once(self, instance: str, kid: str) -> KeyValidation:
         """Start one validation, and poll it until it has ended."""
@@ -303,13 +308,19 @@ class ArmSqlInstances:
         try:
             response = await self._documents.start_test(what, path, API_VERSION, {"tdeKeyUri": kid})
             operation = _action_operation(what, response, instance)
-            if operation is None:
-                return KeyValidation()
-            status = await self._poll_until_ended(operation)
         except AzureError as error:
             return KeyValidation.of_error(error.service_code)
         except (GuardError, UnknownOutcome):  # the response has no status URL that may be polled
             return KeyValidation.of_error("")
+        if operation is None:
+            return KeyValidation()
+        try:
+            status = await self._poll_until_ended(operation)
+        except (AzureError, GuardError) as error:
+            # Its status URL is outside the instance, so this needs another permission.
+            code = error.service_code if isinstance(error, AzureError) else ""
+            why = f"the result of Azure's key validation can't be read ({code or 'no code'})"
+            return KeyValidation(why_untested=why)
         if status.state is OperationState.SUCCEEDED:
             return KeyValidation()
         return KeyValidation.of_error(status.error_code)

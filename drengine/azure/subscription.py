@@ -14,6 +14,7 @@ from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
 from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, without_failed
 from drengine.azure.tenant import Tenant, parse_permission
+from drengine.azure.versions import version_hint
 from drengine.errors import AzureError
 from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
 from drengine.model.cloud import (
@@ -119,14 +120,14 @@ class ArmSubscription:
         return await read_subscriptions(subscriptions, read)
 
     async def blob_writers(self, account: str, container_url: str) -> frozenset[str]:
-        """Return who has a role that writes blobs on this very account or container."""
+        """Return who has a role that writes blobs in the container, also an inherited one."""
         what = f"listing the roles on {account.rpartition('/')[2]}"
         path = f"{quote(account)}/providers/Microsoft.Authorization/roleAssignments"
         docs = await self._documents.list_all(what, path, _ASSIGNMENTS_API)
         return frozenset(
             str(assignment.get("principalId"))
             for assignment in (doc.get("properties") or {} for doc in docs)
-            if part_of_id(str(assignment.get("scope")), "storageAccounts")
+            if _applies_to_account(str(assignment.get("scope")), account)
             and allows_writing(assignment, container_url)
         )
 
@@ -246,7 +247,10 @@ class ArmSubscription:
     async def identities(self) -> Listing[ManagedIdentity]:
         what = "listing the user-assigned identities"
         kind = "Microsoft.ManagedIdentity/userAssignedIdentities"
-        return await self._tenant.search(what, kind, _ISOLATION_SCOPE_API, parse_identity)
+        listing = await self._tenant.search(what, kind, _ISOLATION_SCOPE_API, parse_identity)
+        if any(version_hint(error.message) for error in listing.gaps.values()):
+            return await self._tenant.search(what, kind, _IDENTITY_API, parse_identity)
+        return listing
 
     async def policies_against(self, new: NewHsm) -> Sequence[str]:
         """Return the ids of the policy assignments that would deny an HSM.
@@ -388,6 +392,14 @@ def deletions_in(entries: Iterable[Mapping[str, Any]]) -> list[HsmDeletion]:
             ranked_by_hsm[hsm_id] = (rank, deletion)
     deletions = [deletion for _, deletion in ranked_by_hsm.values()]
     return sorted(deletions, key=lambda deletion: deletion.at, reverse=True)
+
+
+def _applies_to_account(scope: str, account: str) -> bool:
+    """Return whether a role assignment's scope is above a storage account, or is or lies in it."""
+    scope, account = f"{scope.lower().rstrip('/')}/", f"{account.lower()}/"
+    if not scope.startswith("/subscriptions/"):
+        return True  # Azure lists only the management groups that contain the account
+    return account.startswith(scope) or scope.startswith(account)
 
 
 def allows_writing(assignment: Mapping[str, Any], container_url: str) -> bool:

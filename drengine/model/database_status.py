@@ -106,7 +106,13 @@ def why_not_awaited(history: StatusHistory) -> str:
     if history.recorded and not is_out_of_service(history.recorded):
         return ""
     if history.recorded and history.is_before_loss:
-        return f"it was {history.recorded} before the loss"
+        # One whose status has changed may have gone into service after the inventory was taken.
+        is_unchanged = now in (classify_status(history.recorded), Availability.UNKNOWN)
+        if is_unchanged or is_out_of_service(history.planned):
+            return f"it was {history.recorded} before the loss"
+        return ""
+    if is_inaccessible(history.planned):
+        return ""
     # A database that is newer than the loss may be the replacement of one that was online.
     if now is Availability.RESTORING and not history.is_created_since:
         return "no inventory shows its status before the loss"

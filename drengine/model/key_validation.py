@@ -26,17 +26,21 @@ NETWORK_CODES: Final = frozenset(
 DENIED_CODES: Final = frozenset(
     {
         *("AzureKeyVaultMissingPermissions", "UmiMissingAkvPermissions"),
-        *("AkvKeyAccessDenied", "AkvKeyOperationNotAllowedByRBAC"),
+        *("AkvKeyAccessDenied", "AkvKeyOperationNotAllowedByRBAC", "AkvKeyAccessGeneral403"),
     }
 )
 """Codes with which SQL says that its identity has no role on a key."""
 
 _FIREWALL_CODE: Final = "AkvKeyOperationNotAllowedByFirewall"
-_KEY_CODES: Final = frozenset({"AkvKeyDeleted", "AzureKeyVaultKeyDisabled"})
-_NO_IDENTITY_CODE: Final = "AzureKeyVaultNoServerIdentity"
+_KEY_CODES: Final = frozenset(
+    {"AkvKeyDeleted", "AkvKeyDisabled", "AzureKeyVaultKeyDisabled", "AkvKeyOperationNotAllowed"}
+)
+_IDENTITY_CODES: Final = frozenset(
+    {"AzureKeyVaultNoServerIdentity", "AdalServicePrincipalNotFound"}
+)
 
 FAILURE_CODES: Final = (
-    NETWORK_CODES | DENIED_CODES | _KEY_CODES | {_FIREWALL_CODE, _NO_IDENTITY_CODE}
+    NETWORK_CODES | DENIED_CODES | _KEY_CODES | _IDENTITY_CODES | {_FIREWALL_CODE}
 )
 """Codes that prove that an instance can't use its key.
 
@@ -90,5 +94,8 @@ def advise_on_failure(code: str, host: str) -> str:
     if code == _FIREWALL_CODE:
         return f"network team: let the instance through the firewall of {host}"
     if code in _KEY_CODES:
-        return f"HSM administrator: check that the key version exists on {host}, and is enabled"
+        return (
+            f"HSM administrator: check that the key version exists on {host}, is enabled, and"
+            " permits wrapKey and unwrapKey"
+        )
     return "HSM administrator: check that the instance has an identity with a role on the key"

@@ -46,13 +46,15 @@ from drengine.actions.sql.lost_copies import (
     reseed_commands,
 )
 from drengine.actions.sql.out_of_service import why_out_of_service
+from drengine.actions.sql.validate_keys import validate_protectors
 from drengine.errors import AzureError
 from drengine.model.cloud import Database
 from drengine.model.database_status import NOT_LISTED, is_inaccessible, is_online
 from drengine.model.gather import each
 from drengine.model.ids import group_of, is_same_id
 from drengine.model.inventory import InstanceEntry, objects_in
-from drengine.model.key_state import Cause, KeyState
+from drengine.model.key_state import Cause, KeyState, apply_validation
+from drengine.model.key_validation import advise_on_failure
 from drengine.model.resources import Change, ConsumerChange, Next
 from drengine.rules.dropping import format_reasons
 from drengine.shell import command
@@ -72,6 +74,34 @@ async def instance_key_changes(ctx: StepContext) -> list[Change]:
     changes = await compare_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
     reader.raise_if_transient()
     return changes
+
+
+async def with_validations(ctx: StepContext, changes: Sequence[Change]) -> list[Change]:
+    """Let the instances that seem to have their key try it; one that fails is a manual task.
+
+    Nothing else shows that an instance is cut off from its HSM.
+
+    Parameters:
+        changes: the result of `instance_key_changes`.
+    """
+    protectors = {
+        change.id.removesuffix(PROTECTOR_PATH): change.state.key_uri
+        for change in changes
+        if isinstance(change, ConsumerChange) and change.state.has_key
+    }
+    validations = await validate_protectors(ctx.cloud, protectors, ctx.run_class)
+    validated = []
+    for change in changes:
+        validation = validations.get(change.id.removesuffix(PROTECTOR_PATH))
+        if validation is None or not validation.failure or not isinstance(change, ConsumerChange):
+            validated.append(change)
+            continue
+        state = apply_validation(change.state, validation)
+        advice = advise_on_failure(validation.failure, ctx.target.host)
+        validated.append(
+            replace(change, state=state, next=Next.PEOPLE, why=state.reason, advice=advice)
+        )
+    return validated
 
 
 async def _compare_protector(

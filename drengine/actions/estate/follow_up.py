@@ -22,6 +22,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_not_current
 from drengine.actions.consumers.remedy import IF_REFUSED
+from drengine.actions.estate.compare_instances import with_validations
 from drengine.actions.estate.put_back import KINDS, survey
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.task_outputs import task_outputs
@@ -34,6 +35,7 @@ from drengine.model.follow_up import (
     CHANGES_FACT,
     CONSUMERS,
     FAILOVER_GROUPS,
+    PROTECTORS,
     UNRECORDED,
     accepted_ids,
     item_id,
@@ -356,6 +358,8 @@ async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]
         resources = await survey(ctx, kind)
         why = "; ".join(resources.obstacles)
         changes = [replace(change, why=change.why or why) for change in resources.changes]
+        if kind == PROTECTORS:
+            changes = await with_validations(ctx, changes)
     except AzureError as error:
         if error.transient:
             raise

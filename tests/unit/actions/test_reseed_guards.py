@@ -35,16 +35,19 @@ from unit.actions.fake_reseed import (
 )
 
 from drengine.actions.action import PastRun
-from drengine.actions.estate.compare_instances import instance_key_changes
+from drengine.actions.estate.compare_instances import instance_key_changes, with_validations
 from drengine.actions.estate.plan_reseed import discover_reseed
 from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
 from drengine.actions.registry import REGISTRY
+from drengine.actions.sql.compare_settings import PROTECTOR_PATH
 from drengine.errors import AzureError, GuardError
 from drengine.model.azure_actions import LOCK_LEVELS, Restriction
 from drengine.model.canonical import sha256_hex
 from drengine.model.cloud import Database, OperationState, OperationStatus, Protector
 from drengine.model.findings import all_hold
-from drengine.model.resources import Next
+from drengine.model.key_state import Cause, KeyState
+from drengine.model.key_validation import KeyValidation
+from drengine.model.resources import ConsumerChange, Next
 from drengine.model.times import utc_seconds
 
 LOCK = f"{B}/databases/orders/providers/Microsoft.Authorization/locks/keep"
@@ -160,6 +163,24 @@ def test_a_protector_of_the_lost_hsm_must_be_on_the_serving_one(before, now, due
     for one in (one for one in found if one.next is Next.PEOPLE):
         assert [line.split()[3] for line in one.commands] == ["key", "tde-key"]
         assert all(line.endswith(f"-k {KID}") for line in one.commands)
+
+
+@pytest.mark.parametrize(
+    ("validation", "due"),
+    [
+        (KeyValidation(), Next.NOTHING),
+        (KeyValidation.of_error("AuthorizationFailed"), Next.NOTHING),
+        (KeyValidation("AkvKeyTimeout"), Next.PEOPLE),
+    ],
+)
+def test_an_instance_that_is_cut_off_from_the_serving_hsm_lacks_its_key(validation, due):
+    state = KeyState(Cause.PROVED, "", KID)
+    change = ConsumerChange(B + PROTECTOR_PATH, "its protector", "team", Next.NOTHING, state=state)
+    validate_key = AsyncMock(return_value=validation)
+    ctx = context(SimpleNamespace(sql=SimpleNamespace(validate_key=validate_key)))
+    (validated,) = asyncio.run(with_validations(ctx, [change]))
+    validate_key.assert_awaited_once_with(B, KID)
+    assert (validated.next, validated.state.has_key) == (due, due is Next.NOTHING)
 
 
 def after_two_losses(azure: Azure, first: Any = INVENTORY, *, turned: bool = False) -> Any:

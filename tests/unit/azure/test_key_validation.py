@@ -23,6 +23,9 @@ def failed(code):
         ([RUNNING, SUCCEEDED], KeyValidation()),
         ([failed("AkvKeyTimeout"), SUCCEEDED], KeyValidation()),
         ([failed("AkvKeyTimeout")] * 2, KeyValidation("AkvKeyTimeout")),
+        ([failed("AkvKeyTimeout"), failed("TooManyRequests")], KeyValidation("AkvKeyTimeout")),
+        ([failed("AkvKeyAccessGeneral403")], KeyValidation("AkvKeyAccessGeneral403")),
+        ([failed("AkvKeyDisabled")], KeyValidation("AkvKeyDisabled")),
         ([failed("AkvKeyAccessDenied")], KeyValidation("AkvKeyAccessDenied")),
         (
             [failed("InternalServerError")],
@@ -65,3 +68,15 @@ async def test_a_request_without_a_result_is_no_failure(
     validation = await cloud.sql.validate_key(SQL, KID)
     assert validation.failure == ""
     assert says in validation.why_untested
+
+
+async def test_a_refused_poll_does_not_blame_the_permission_to_validate(azure, cloud, new_reply):
+    def respond(request):
+        if request.method == "POST":
+            return new_reply(202, {"Azure-AsyncOperation": STATUS})
+        return new_reply(403, body={"error": {"code": "AuthorizationFailed", "message": "no"}})
+
+    azure.script = respond
+    validation = await cloud.sql.validate_key(SQL, KID)
+    assert (validation.failure, bool(validation.why_untested)) == ("", True)
+    assert "validateAzureKeyVaultEncryptionKey" not in validation.why_untested

@@ -1,0 +1,36 @@
+"""Find the identities that may write the backups, wherever their role is assigned."""
+
+from __future__ import annotations
+
+SUBSCRIPTION = "/subscriptions/22222222-2222-4222-8222-222222222222"
+ACCOUNT = f"{SUBSCRIPTION}/resourceGroups/rg/providers/Microsoft.Storage/storageAccounts/acct"
+CONTAINERS = f"{ACCOUNT}/blobServices/default/containers"
+BLOB_DATA_CONTRIBUTOR = "/roleDefinitions/ba92f5b4-2d11-453d-a403-e96b0029c9fe"
+
+
+async def test_an_inherited_role_counts_but_not_one_beside_the_container(azure, cloud, new_reply):
+    covering = {
+        "/providers/Microsoft.Management/managementGroups/platform",
+        SUBSCRIPTION,
+        f"{SUBSCRIPTION}/resourcegroups/RG",
+        ACCOUNT,
+        f"{CONTAINERS}/backups",
+    }
+    beside = {f"{SUBSCRIPTION}/resourceGroups/r", f"{CONTAINERS}/logs"}
+    role = {"roleDefinitionId": BLOB_DATA_CONTRIBUTOR}
+    assignments = [
+        {"properties": {**role, "scope": scope, "principalId": scope}}
+        for scope in covering | beside
+    ]
+    azure.script = lambda _: new_reply(body={"value": assignments})
+    container = "https://acct.blob.core.windows.net/backups"
+    assert await cloud.subscription.blob_writers(ACCOUNT, container) == covering
+
+
+async def test_identities_are_listed_in_a_cloud_without_isolation_scopes(azure, cloud, new_reply):
+    refusal = {"code": "NoRegisteredProviderFound", "message": "No provider has this API version."}
+    identity = {"id": f"{SUBSCRIPTION}/id", "location": "westeurope", "properties": {}}
+    replies = iter([new_reply(400, body={"error": refusal}), new_reply(body={"value": [identity]})])
+    azure.script = lambda _: next(replies)
+    listing = await cloud.subscription.identities()
+    assert ([entry.id for entry in listing.entries], listing.gaps) == ([identity["id"]], {})
