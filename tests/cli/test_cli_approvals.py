@@ -379,7 +379,7 @@ def away(keys, command, open_gate, elsewhere, home, monkeypatch):
 def test_a_decision_is_signed_elsewhere_and_brought_back(keys, command, away):
     place, signed, shown = away(*by(keys, "ada"), *AWAY)
     assert "INCIDENT" in shown.err
-    assert 'hsm: "gone"' in shown.err
+    assert "hsm: gone" in shown.err
     assert "2 approvals (security-officer)" in shown.err
     for told in ("✓", "was already submitted: it changes nothing"):
         ended = command("approval", "import", signed)

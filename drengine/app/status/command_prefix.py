@@ -19,11 +19,13 @@ import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from drengine.model.tasks import ManualTask
 from drengine.model.traits import COMMANDS
 from drengine.shell import NextCommand, command, prefix_commands
+
+if TYPE_CHECKING:  # every command imports this module, also --version
+    from drengine.model.tasks import ManualTask
 
 VARIABLE: Final = "DRENGINE_PREFIX"
 """`lab exec` sets this environment variable to the words that were typed before the command."""

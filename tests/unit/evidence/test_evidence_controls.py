@@ -48,11 +48,7 @@ def redundancy(facts):
 def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
     lost = "copies of databases in a secondary are still to be seeded"
     assert lost not in redundancy(real).missing
-    criteria = tuple(
-        replace(one, statement="Every primary database is Online again") if one.id == "D1" else one
-        for one in real.criteria
-    )
-    assert lost in redundancy(replace(real, criteria=criteria)).missing
+    assert lost in redundancy(replace(real, lost_copies=("sqlmi-b/orders",))).missing
     assert lost not in redundancy(replace(real, work_left=("lock the HSM",))).missing
 
 

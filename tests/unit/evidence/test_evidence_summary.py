@@ -404,13 +404,7 @@ def test_who_cancelled_one_group_did_not_cancel_the_run(partly):
 
 def test_the_last_primary_database_was_back_where_copies_in_a_secondary_are_lost(found):
     assert "The last database was back" in summary_of(found)
-    lost = [
-        replace(each, statement="Every primary database is Online again")
-        if each.id == "D1"
-        else each
-        for each in found.criteria
-    ]
-    told = summary_of(replace(found, criteria=tuple(lost)))
+    told = summary_of(replace(found, lost_copies=("sqlmi-b/orders",)))
     assert "The last primary database was back" in told
 
 

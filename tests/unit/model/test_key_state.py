@@ -12,10 +12,12 @@ from drengine.model.key_state import (
     ConsumerReading,
     HasKey,
     HsmRoster,
+    apply_validation,
     count_with_key,
     decide_key_state,
     format_key_count,
 )
+from drengine.model.key_validation import KeyValidation
 from drengine.model.outcome import KeyCount, qualify_verdict
 
 OLD, NEW = (NamedHsm(name, "managedhsm.azure.net") for name in ("old", "new"))
@@ -42,6 +44,7 @@ CASES = {
     Cause.ACCESS_NOT_PROVED: (replace(USABLE, passes_firewall=None), UNKNOWN),
     Cause.NO_REGION: (replace(USABLE, missing_region="northeurope"), UNKNOWN),
     Cause.USES_NO_KEY: (ConsumerReading(NEW.uri, only_names_hsm=True), UNKNOWN),
+    Cause.VALIDATION_FAILED: (USABLE, NO),
     Cause.GONE: (ConsumerReading(exists=False), UNKNOWN),
     Cause.STOPPED: (ConsumerReading(ON_OLD, state="Stopped", error="409"), UNKNOWN),
     Cause.ELSEWHERE: (ConsumerReading("https://other.vault.azure.net/keys/tde/1"), UNKNOWN),
@@ -51,7 +54,8 @@ CASES = {
 @pytest.mark.parametrize("cause", Cause)
 def test_each_case_has_its_answer(cause):
     reading, answer = CASES[cause]
-    state = decide_key_state(reading, MOVED)
+    failure = "AkvKeyTimeout" if cause is Cause.VALIDATION_FAILED else ""
+    state = apply_validation(decide_key_state(reading, MOVED), KeyValidation(failure))
     assert (state.cause, state.answer) == (cause, answer)
 
 

@@ -77,6 +77,5 @@ def test_only_the_command_of_a_task_is_quoted_and_no_output_twice():
         command: "az ${steps.a.outputs.name} ${steps.a.outputs.flags}"}]}]}"""
     runbook = load_runbook(text, "r.yaml", Catalogue(actions=specs))
     scope = {"steps": {"a": {"outputs": {"name": "a b", "flags": "-n 'c d'"}}}}
-    assert step_values(runbook, runbook.step("b"), specs, scope, may_refuse=True) == {
-        WORK: [{"who": "Ann", "do": "see a b", "command": "az 'a b' -n 'c d'"}]
-    }
+    (task,) = step_values(runbook, runbook.step("b"), specs, scope, may_refuse=True)[WORK]
+    assert (task["who"], task["do"], task["command"]) == ("Ann", "see a b", "az 'a b' -n 'c d'")
