@@ -1,7 +1,7 @@
 # A runbook of your own: change what you need. Lines that begin with # are comments.
 #   drengine explain runbooks                 the manual of this format
 #   drengine explain actions                  what a step can do
-#   drengine validate NAME.yaml               every mistake, with its line
+#   drengine validate NAME.yaml               errors, with line and column
 #   drengine plan NAME.yaml --class tabletop --input group=logs --out plan.json
 #   drengine run plan.json                    talks it through: a tabletop changes nothing
 

@@ -19,7 +19,7 @@ from drengine.engine.core.optional_commands import time_allowed_ms
 from drengine.engine.core.retry import error_body, is_retried, new_role_patience, waited_ms
 from drengine.engine.core.scope import expression_scope, why_not_sending
 from drengine.engine.environment import Environment
-from drengine.engine.rule_checks import check_rules, planned_actions, read_facts
+from drengine.engine.rule_checks import check_rules, planned_actions, planned_failovers, read_facts
 from drengine.errors import DrError, JournalError
 from drengine.model.catalogue import Repeat
 from drengine.model.cloud import Exchange
@@ -151,6 +151,9 @@ class RunContext:
             steps=self.runbook.steps,
             planned_actions=lambda: planned_actions(
                 env.registry, self.runbook, self.part, env.load
+            ),
+            planned_failovers=lambda: planned_failovers(
+                env.registry, env.load(env.plan.root), env.plan.root, env.load
             ),
             commands=env.commands,
             timeout_ms=step.timeout_ms or _DEFAULT_TIMEOUT_MS,

@@ -32,7 +32,8 @@ async def read_backup_identity(
 ) -> list[KnownPrincipal]:
     """Return the backup identity if a gate lists an HSM's role assignments, where it usually is.
 
-    Neither the HSM's resource nor an inventory has its object id, so it is read from Azure.
+    It is read from Azure, because an inventory may lack it. If that fails, as it does in a lost
+    region, the result is empty, and `find_principal_names` uses the inventory.
     """
     if not any(facts.get(name, {}).get("roles") for name in FACTS_WITH_ROLES):
         return []
@@ -67,14 +68,14 @@ def _list_planned(plan: Plan) -> Iterator[KnownPrincipal]:
 
 
 def _list_recorded(active_run: RunContext) -> list[KnownPrincipal]:
-    """Return the consumers' identities in the run's inventory; empty if it has no usable one."""
+    """Return the identities in the run's inventory; empty if it has no usable one."""
     inputs = active_run.chain.state.first_record["inputs"]
     reference: Any = inputs.get(active_run.runbook.name_of("inventory"))
     if not reference:
         return []
     try:
         inventory = json.loads(active_run.env.store.get_object(reference["sha256"]))
-        return [*list_consumer_identities(inventory)]
+        return [*list_consumer_identities(inventory), *_list_managed_identities(inventory)]
     except (DrError, LookupError, TypeError, ValueError, AttributeError):
         return []  # a missing name must not stop a gate; the steps that need the file report it
 
@@ -84,3 +85,11 @@ def list_consumer_identities(inventory: Inventory) -> Iterator[KnownPrincipal]:
     for consumer in (*(inventory.get("instances") or ()), *(inventory.get("consumers") or ())):
         for principal in consumer.get("principals") or ():
             yield {"id": principal.lower(), "kind": "consumer", "name": consumer["name"]}
+
+
+def _list_managed_identities(inventory: Inventory) -> Iterator[KnownPrincipal]:
+    """Yield the identities that an inventory records for the HSM and for its backups."""
+    for identity in (inventory.get("locations") or {}).get("identities") or ():
+        if principal := identity.get("principal"):
+            name = identity["id"].rpartition("/")[2]
+            yield {"id": principal.lower(), "kind": "managed-identity", "name": name}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from drengine.actions.cached_reads import CachedReads
 from drengine.engine.ask_again import describe_asking_again, read_gate_in_mid_run
 from drengine.engine.context import (
     RunContext,
@@ -18,7 +19,7 @@ from drengine.engine.environment import Environment
 from drengine.engine.principal_names import find_principal_names, read_backup_identity
 from drengine.engine.run_state import read_state
 from drengine.errors import DrError
-from drengine.model.canonical import digest
+from drengine.model.canonical import JsonObject, digest
 from drengine.model.findings import Finding, warn
 from drengine.model.records import RecordType, with_excerpts
 from drengine.model.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, GivenValue, RunState
@@ -52,6 +53,7 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
                 facts = await read_step_facts(active_run, step_id, gate.facts, reads)
                 findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
             backup_identity = await read_backup_identity(active_run, step_id, facts, reads)
+            is_source_recorded = await _is_source_from_inventory(active_run, step_id, facts, reads)
         except DrError as error:
             record_failure(active_run, step_id, error, exchanges)
             return
@@ -85,6 +87,8 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
             request["context"]["reject_ends_run"] = True
     if asked_again:
         request.setdefault("context", {})["asked_again"] = asked_again
+    if is_source_recorded:
+        request.setdefault("context", {})["source_from_inventory"] = True
     admins = [effect.get("admins") for effect in context.get("effects", ())]
     mentions = [facts, request["findings"], admins]
     if names := find_principal_names(active_run, mentions, backup_identity):
@@ -93,6 +97,17 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
         request.setdefault("context", {})["cloud"] = plan.cloud.name
     request["digest"] = digest(request)
     record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
+
+
+async def _is_source_from_inventory(
+    active_run: RunContext, step_id: str, facts: JsonObject, reads: CachedReads
+) -> bool:
+    """Whether a gate shows the source HSM as its inventory has it, and not as Azure does."""
+    if not facts.get("source-hsm", {}).get("exists"):
+        return False
+    # Both facts come from one cached read.
+    other_facts = await read_step_facts(active_run, step_id, ("source-unknown",), reads)
+    return bool(other_facts["source-unknown"].get("from_inventory"))
 
 
 def _given_value_warning(value: GivenValue) -> Finding:

@@ -23,6 +23,7 @@ from drengine.runbook.expressions import evaluate
 
 _REPORTED_SEVERITIES: Final = (Severity.BLOCK, Severity.WARN)
 _PERMISSIONS_RULE: Final = "rights"
+_FAIL_OVER: Final = "sqlmi.fail_over"
 
 
 async def read_facts(registry: Registry, ctx: StepContext, names: Iterable[str]) -> dict[str, Any]:
@@ -54,6 +55,19 @@ def planned_actions(
     return specs
 
 
+def planned_failovers(
+    registry: Registry, runbook: Runbook, part: PlanPart, load: Callable[[PlanPart], Runbook]
+) -> frozenset[str]:
+    """Return the names of the failover groups that a runbook moves out of a lost region."""
+    specs = planned_actions(registry, runbook, part, load)
+    if not any(spec.name == _FAIL_OVER for spec in specs):
+        return frozenset()
+    lost_region = as_discovered(KnownValues(part.discovery)).get("lost")
+    # Another runbook may have its own discovery of this name.
+    failovers: Any = lost_region.get("failovers", ()) if isinstance(lost_region, Mapping) else ()
+    return frozenset(group["failover_group"]["name"] for group in failovers)
+
+
 async def evaluate_planned_guards(
     registry: Registry,
     runbook: Runbook,
@@ -72,15 +86,21 @@ async def evaluate_planned_guards(
         ctx: a context that belongs to no step; its cloud and clock are used.
         load: returns a child's runbook by its name; findings about its steps are included.
     """
+
+    def load_part(child: PlanPart) -> Runbook:
+        return load(child.runbook_name)
+
+    def find_failovers() -> frozenset[str]:
+        return ctx.planned_failovers() | planned_failovers(registry, runbook, part, load_part)
+
+    ctx_with_failovers = replace(ctx, planned_failovers=find_failovers)
     plan_ctx = replace(
-        ctx,
+        ctx_with_failovers,
         cloud=CachedReads(ctx.cloud),
         inputs=KnownValues(part.inputs),
         plan=as_discovered(KnownValues(part.discovery)),
         steps=runbook.steps,
-        planned_actions=lambda: planned_actions(
-            registry, runbook, part, lambda child: load(child.runbook_name)
-        ),
+        planned_actions=lambda: planned_actions(registry, runbook, part, load_part),
     )
     findings_by_step: dict[str, Findings] = {}
     reported_messages: set[str] = set()
@@ -97,7 +117,9 @@ async def evaluate_planned_guards(
         if step.kind is not StepKind.RUNBOOK or step.foreach is not None:
             continue
         child = part.children[step.id]
-        in_child = await evaluate_planned_guards(registry, load(step.runbook), child, ctx, load)
+        in_child = await evaluate_planned_guards(
+            registry, load(step.runbook), child, ctx_with_failovers, load
+        )
         for child_step, child_findings in in_child.items():
             findings = [
                 finding

@@ -20,6 +20,13 @@ BLOCKED: Final = "blocked"
 UNKNOWN: Final = "unknown"
 SURVIVES: Final = "survives"
 
+KEY_STAYS_CACHED: Final = "the instances keep their cached key"
+"""The assumption on which auto-heal depends if an HSM doesn't respond."""
+
+CACHED_KEY_LIMIT: Final = (
+    "Azure documents 24 hours for that after a network fault, but nothing for a lost region"
+)
+
 
 def minutes(ms: int) -> str:
     """Return a duration as text, rounded up to minutes."""
@@ -151,15 +158,28 @@ class LossForecast:
         """Whether restoring the keys would take longer than the recovery time objective."""
         return bool(self.objective_ms and (self.keys_back_ms or 0) > self.objective_ms)
 
+    @property
+    def auto_heal_exception(self) -> str:
+        """The clause that follows the statement that auto-heal is missed; empty if it has none."""
+        return f", unless {KEY_STAYS_CACHED}" if self.loss == REGION_LOST else ""
+
+    def _describe_auto_heal(self) -> str:
+        if self.auto_heal_met is None:
+            return ""
+        if self.auto_heal_met:
+            return "met, if the run starts at once"
+        if self.auto_heal_exception:
+            return f"missed at this estimate{self.auto_heal_exception}. {CACHED_KEY_LIMIT}"
+        return "missed at this estimate"
+
     def cells(self) -> dict[str, str]:
         """Return the texts of the row by heading. A cell that doesn't apply is empty."""
-        heals = {True: "met, if the run starts at once", False: "missed at this estimate", None: ""}
         return {
             "Option": self._describe_way(),
             "Cause": "; ".join(self.obstacles),
             "Open instead": self._describe_other_way(),
             "Keys back": self._describe_time(),
-            "Auto-heal window": heals[self.auto_heal_met],
+            "Auto-heal window": self._describe_auto_heal(),
             "People": ", ".join(self.people),
             "Left without key": self._describe_without_key(),
             "Other options": "\n".join(self._describe_other_options()),

@@ -444,12 +444,14 @@ class IdentityEntry(ResourceEntry):
     """A user-assigned managed identity.
 
     Attributes:
+        principal: its object id, which can't be read once its region is lost.
         isolation_scope: `Regional` or `None`; empty if Azure didn't return it.
         writes_backups: whether a role that writes blobs is assigned to it on the backups' storage
             account or container. Inherited roles and those of its groups don't count.
     """
 
     location: str
+    principal: NotRequired[str]
     isolation_scope: str
     writes_backups: bool
 

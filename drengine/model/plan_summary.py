@@ -362,6 +362,7 @@ class ComparedOption(TypedDict):
         keys_back_ms: how long it takes until the keys are back; None if that is unknown.
         in_time: whether it meets the auto-heal deadline; None if that is unknown, or if it leaves
             an instance without its key.
+        needs_cached_key: present if it is in time only while the instances keep their cached key.
     """
 
     runbook: str
@@ -369,3 +370,4 @@ class ComparedOption(TypedDict):
     chosen: bool
     keys_back_ms: int | None
     in_time: bool | None
+    needs_cached_key: NotRequired[bool]

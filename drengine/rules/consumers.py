@@ -168,10 +168,11 @@ def switch_after_loss_warnings(
         kind = kind_by_title[title]
         if kind.switch is Switch.YES:
             continue
-        text = (
-            f"{title}: whether they can be switched after a loss: {kind.switch} ({kind.why};"
-            f" {kind.page}): {format_names(names)}"
-        )
+        if kind.switch is Switch.NO:
+            claim = f"{title} can't be switched after a loss"
+        else:
+            claim = f"it is not confirmed that {title} can be switched after a loss"
+        text = f"{claim}. This affects {format_names(names)}. Reason: {kind.why} ({kind.page})"
         warnings.append(warn(rule, text, advice or _WHILE_ALIVE))
     return warnings
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, Protocol
 
@@ -52,6 +52,8 @@ class RuleContext:
         signed: what the kit's owners had signed when the plan was created.
         own_work: what the run has changed so far. It is empty unless a gate asks again after steps
             behind it have begun. A fact must not use it, because facts are compared later.
+        planned_failovers: returns the names of the failover groups that the root run fails over
+            because their region is lost.
     """
 
     run_class: RunClass
@@ -66,6 +68,7 @@ class RuleContext:
     steps: Sequence[Step] = ()
     signed: SignedEstate = field(default_factory=SignedEstate)
     own_work: OwnWork = field(default_factory=OwnWork)
+    planned_failovers: Callable[[], frozenset[str]] = frozenset
 
     def first_outputs(self, action: str) -> JsonObject:
         """Return the first non-empty outputs of a step with this action; else an empty dict."""

@@ -28,6 +28,7 @@ from drengine.rules.roles import restriction_warnings
 from drengine.shell import command
 
 _SAS_VALIDITY_MS: Final = 24 * 3_600_000
+_FORBIDDEN: Final = 403
 _USUAL_QUOTA: Final = 5
 """HSMs of a subscription in one region. Source: "Azure Key Vault Managed HSM service limits"."""
 
@@ -92,10 +93,8 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
             " whether HSMs back up to it is not known"
         )
         return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
-    if unread := access.get("unread"):
-        text = f"whether identity {access['identity']} exists is not known: {unread}"
-        advice = f"Ask someone who may read it: az identity show --ids {access['identity']}"
-        return (warn("H05", text, advice),)
+    if access.get("unread"):
+        return (_warn_of_unread_identity(facts),)
     expires_ms = access.get("expires_ms")
     if expires_ms and int(expires_ms) < ctx.now_ms + _SAS_VALIDITY_MS:
         text = f"the SAS ends within a day, at {utc_seconds(int(expires_ms))}"
@@ -110,6 +109,18 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
         "identity": "identity {identity}",
     }[access["by"]]
     return (ok("H05", f"storage is reached by {how.format_map(access)}"),)
+
+
+def _warn_of_unread_identity(facts: JsonObject) -> Finding:
+    """Warn that the backup identity can't be read. Only after a 403 could someone else read it."""
+    access = facts["storage-access"]
+    identity = access["identity"]
+    status = facts.get("backup-identity", {}).get("unread_status")
+    if status == _FORBIDDEN:
+        text = f"whether identity {identity} exists is not known: {access['unread']}"
+        return warn("H05", text, f"Ask someone who may read it: az identity show --ids {identity}")
+    why = f"Azure responded with {status}" if status else "the request failed"
+    return warn("H05", f"whether identity {identity.rpartition('/')[2]} exists is not known: {why}")
 
 
 def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -397,7 +408,7 @@ RULES: Final[tuple[Rule, ...]] = (
     rule_of(
         "H05",
         "The backup storage is usable",
-        ("storage-access", "storage-container"),
+        ("storage-access", "storage-container", "backup-identity"),
         BACKUPS,
         storage_reachable,
     ),

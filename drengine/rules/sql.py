@@ -350,7 +350,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "If their region is gone, plan with written_off_instances"
         findings.append(warn("switch", f"{text}: {unreadable[0]['unread']}", advice))
     findings += [warn("switch", *_describe_unplanned(instance)) for instance in unplanned]
-    findings += _partner_warnings(switch)
+    findings += _partner_warnings(switch, ctx)
     findings += _coverage_warnings(switch)
     findings += _stopped_at_plan_findings(ctx, switch)
     findings += _role_limit_warnings(switch)
@@ -389,7 +389,7 @@ def _role_limit_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         yield warn("switch", text, advice)
 
 
-def _partner_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
+def _partner_warnings(switch: Mapping[str, Any], ctx: RuleContext) -> Iterator[Finding]:
     """Warn of instances whose failover partner is in an unread subscription, or declared lost."""
     for member in switch["partners"]:
         text = (
@@ -410,17 +410,23 @@ def _partner_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
             f" {primary} is written off: once its databases lose their key, they can't be brought"
             " online again"
         )
-        advice = (
-            "A run of mhsm-region-failover makes it the primary once it is switched. In any other"
-            " run do that yourself, and not earlier, which costs it the cached key: "
-        )
-        advice += command(
-            "az sql instance-failover-group set-primary -g {} -l {} -n {} --allow-data-loss",
-            secondary["resource_group"],
-            secondary["location"],
-            secondary["failover_group"],
-        )
-        yield warn("switch", text, advice)
+        yield warn("switch", text, _advise_on_failover(secondary, ctx))
+
+
+def _advise_on_failover(secondary: Mapping[str, str], ctx: RuleContext) -> str:
+    """Return who fails a secondary's group over, and when; with the command if a person must."""
+    if secondary["failover_group"] in ctx.planned_failovers():
+        return "This run fails the group over after the switch. Don't fail it over yourself."
+    fail_over = command(
+        "az sql instance-failover-group set-primary -g {} -l {} -n {} --allow-data-loss",
+        secondary["resource_group"],
+        secondary["location"],
+        secondary["failover_group"],
+    )
+    return (
+        "A failover discards the instance's cached key, so wait until the instance has been"
+        f" switched. Then fail the group over: {fail_over}"
+    )
 
 
 def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:

@@ -7,11 +7,11 @@ variable of a `foreach` and into the inputs of child runbooks. Any other value m
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from drengine.errors import RunbookError
+from drengine.errors import ExpressionError, RunbookError
 from drengine.model.canonical import Json
 from drengine.model.catalogue import Catalogue
 from drengine.model.plan_summary import UnknownMember
@@ -88,20 +88,33 @@ class BadReference:
     runbook: Runbook
     context: TextContext
     reference: str
+    segments: tuple[str | int, ...]
     missing: _MissingSegment
 
     def to_error(self) -> RunbookError:
         """Return the error for `validate`, with file, line and column."""
-        return error_at(
-            self._find_position(),
-            f"`{self.reference}`: {self.missing.describe()}",
-            "'drengine explain SOURCE' lists the members of a discovery.",
-        )
+        if source := self._find_source():
+            hint = f"'drengine explain {source}' lists the members."
+        else:
+            hint = "If the value is from a discovery, see 'drengine explain discoveries'."
+        message = f"`{self.reference}`: {self.missing.describe()}"
+        return error_at(self._find_position(), message, hint)
 
     def to_json(self) -> UnknownMember:
         """Return the reference as a plan stores it, without the path of the runbook's file."""
         suggestion = find_similar(str(self.missing.segment), self.missing.known_names)
         return {"runbook": self.runbook.name, "reference": self.reference, "suggestion": suggestion}
+
+    def _find_source(self) -> str:
+        """Return the source of the discovery that is read here or looped over; else empty."""
+        step, segments = self.context.step, self.segments
+        if step and step.foreach and segments[0] == step.foreach.variable:
+            items = next(iter(_parse_if_valid(step.foreach.items)), None)
+            if isinstance(items, Reference):
+                segments = items.segments
+        root, *names = segments
+        discovery = _find_discovery(self.runbook, names[0]) if root == "plan" and names else None
+        return discovery.source if discovery else ""
 
     def _find_position(self) -> Position | None:
         runbook, path = self.runbook, self.context.path
@@ -110,14 +123,16 @@ class BadReference:
         # The text of an extension is the merged one, whose lines are in no file.
         if self.context.step:
             return self.context.step.position
-        return _find_discovery(runbook, path[1]).position
+        discovery = _find_discovery(runbook, path[1])
+        return discovery.position if discovery else None
 
 
 def find_bad_references(
     runbook: Runbook, catalogue: Catalogue, find_child: FindChild, callers: Iterable[Runbook] = ()
 ) -> list[BadReference]:
-    """Return the references to unknown members in a runbook that loads, and in its children.
+    """Return the references to unknown members in a runbook and in its children.
 
+    The runbook may have other errors. Its invalid expressions and unknown names are skipped.
     If several steps run one child, a member of its input is unknown only if none of them passes it.
 
     Parameters:
@@ -144,13 +159,13 @@ def find_bad_references(
 
 def _check_runbook(runbook: Runbook, resolver: _ShapeResolver) -> Iterator[BadReference]:
     for context, text in runbook_texts(runbook):
-        expressions = (part for part in parse_template(text) if not isinstance(part, str))
+        expressions = (part for part in _parse_if_valid(text) if not isinstance(part, str))
         nodes = (node for expression in expressions for node in walk(expression))
         for reference in dict.fromkeys(node for node in nodes if isinstance(node, Reference)):
             outcome = resolver.follow(reference, runbook, context.step)
             if isinstance(outcome, _MissingSegment):
                 written = format_path(reference, len(reference.segments))
-                yield BadReference(runbook, context, written, outcome)
+                yield BadReference(runbook, context, written, reference.segments, outcome)
 
 
 @dataclass(slots=True)
@@ -189,13 +204,15 @@ class _ShapeResolver:
         """Return the shapes of the value with which a reference begins, and its segment count."""
         match reference.segments:
             case ("plan", str(name), *_):
-                source = _find_discovery(runbook, name).source
+                discovery = _find_discovery(runbook, name)
+                source = discovery.source if discovery else ""
                 find_shape = self.catalogue.discovery_shapes.get(source)
                 return alternatives(find_shape()) if find_shape else _UNKNOWN, 2
-            case ("inputs", str(name), *_):
+            case ("inputs", str(name), *_) if name in runbook.inputs:
                 return self._shapes_of_input(runbook, name), 2
             case ("steps", str(step_id), "outputs", str(name), *_):
-                spec = self.catalogue.actions.get(runbook.step(step_id).action)
+                actions = (other.action for other in runbook.steps if other.id == step_id)
+                spec = self.catalogue.actions.get(next(actions, ""))
                 return alternatives(spec.output_shapes.get(name, Any)) if spec else _UNKNOWN, 4
             case (variable, *_) if step and step.foreach and variable == step.foreach.variable:
                 items = self._shapes_of_value(step.foreach.items, runbook, None)
@@ -229,7 +246,7 @@ class _ShapeResolver:
         if isinstance(value, (list, tuple)):
             elements = _unite(self._shapes_of_value(element, runbook, step) for element in value)
             return (_WrittenList(elements or _UNKNOWN),)
-        template = parse_template(value) if isinstance(value, str) else ()
+        template = _parse_if_valid(value) if isinstance(value, str) else ()
         if len(template) != 1 or isinstance(template[0], str):
             return _UNKNOWN
         return self._shapes_of_expression(template[0], runbook, step) or _UNKNOWN
@@ -247,8 +264,16 @@ class _ShapeResolver:
                 return _UNKNOWN
 
 
-def _find_discovery(runbook: Runbook, name: object) -> Discovery:
-    return next(discovery for discovery in runbook.discovery if discovery.name == name)
+def _find_discovery(runbook: Runbook, name: object) -> Discovery | None:
+    return next((discovery for discovery in runbook.discovery if discovery.name == name), None)
+
+
+def _parse_if_valid(text: str) -> Sequence[str | Node]:
+    """Return the parts of a text; none if it has a syntax error, which the loader reports."""
+    try:
+        return parse_template(text)
+    except ExpressionError:
+        return ()
 
 
 def _unite(several: Iterable[_Shapes]) -> _Shapes:

@@ -145,7 +145,17 @@ def check(
 
     This is stricter than `load_runbook`, which must still accept runbooks of existing plans.
     """
-    return _load(text, file, catalogue, is_new=True, shipped=shipped)[1]
+    return build_and_check(text, file, catalogue, shipped)[1]
+
+
+def build_and_check(
+    text: str | bytes, file: str, catalogue: Catalogue, shipped: Shipped | None = None
+) -> tuple[Runbook | None, list[RunbookError]]:
+    """Return a runbook and the problems that `check` finds; None if its structure is invalid.
+
+    A runbook with problems is only for further checks, and must not be planned.
+    """
+    return _load(text, file, catalogue, is_new=True, shipped=shipped)
 
 
 def _parse_and_merge(

@@ -25,7 +25,6 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import (
     key_parts,
     keys_of,
@@ -582,12 +581,16 @@ async def observe_standby_roles(ctx: StepContext) -> RestoredRoles:
 
 
 async def observe_backup_identity(ctx: StepContext) -> BackupIdentity:
-    """Return the identity that accesses the backups, so that a gate can name it among the roles."""
+    """Return the identity that accesses the backups, or the status with which its read failed."""
     identity = str(ctx.inputs.get("storage_identity") or "")
     if subscription_of_identity(identity) is None:
         return {"name": "", "principal": ""}
-    principal, _ = await try_read(ctx.cloud.subscription.principal_of(identity))
-    return {"name": identity.rpartition("/")[2], "principal": principal or ""}
+    name = identity.rpartition("/")[2]
+    try:
+        principal = await ctx.cloud.subscription.principal_of(identity)
+    except AzureError as error:
+        return {"name": name, "principal": "", "unread_status": error.status}
+    return {"name": name, "principal": principal or ""}
 
 
 async def observe_planned_grants(ctx: StepContext) -> list[RoleRow]:

@@ -95,6 +95,7 @@ class _IdentityReader:
             identity.id.lower(): {
                 "id": identity.id,
                 "location": identity.location,
+                "principal": identity.principal,
                 "isolation_scope": identity.isolation_scope,
                 "writes_backups": identity.principal in writers,
             }

@@ -181,6 +181,7 @@ class OptionOutcome:
         at_risk: the consumers that don't, or may not, get their key.
         failovers: if the option uses the standby, sentences on the failovers that must follow it.
         shortest_ms, longest_ms: the range of the time, by durations that were recorded in Azure.
+        needs_cached_key: `heals` would be worse if the instances didn't keep their cached key.
     """
 
     option: RecoveryOption
@@ -191,6 +192,7 @@ class OptionOutcome:
     failovers: Sequence[str] = ()
     shortest_ms: int = 0
     longest_ms: int = 0
+    needs_cached_key: bool = False
 
     @property
     def range_text(self) -> str:
@@ -501,6 +503,7 @@ def predict_outcomes(
         option_conditions = replace(conditions, keeps_name=option.keeps_name)
         estimate = time_to_key(option.runbook, option_conditions, runbooks)
         heals = estimate.heals(began_ms, loss.now_ms, is_unresponsive=has_cached_key)
+        heals_without_cache = estimate.heals(began_ms, loss.now_ms)
         return OptionOutcome(
             option=option,
             key_back_after_ms=estimate.takes_ms,
@@ -510,6 +513,7 @@ def predict_outcomes(
             failovers=compared.failovers if option.uses_standby else (),
             shortest_ms=estimate.quick_ms,
             longest_ms=estimate.slow_ms,
+            needs_cached_key=heals != heals_without_cache and not option.only_fails_over,
         )
 
     return [predict(option) for option in compared.options]

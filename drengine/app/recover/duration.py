@@ -89,6 +89,11 @@ class TimeToKey:
     quick_ms: int = 0
     slow_ms: int = 0
 
+    @property
+    def fits_window(self) -> bool:
+        """Whether a run that starts at the loss is in time, without the help of a cached key."""
+        return self.heals(None, 0) == "yes"
+
     def is_in_time_only_at_best(self, began_ms: int | None, now_ms: int) -> bool:
         """Return whether the key returns within the auto-heal window only if Azure is fast.
 

@@ -367,8 +367,9 @@ def _compared_options(situation: RecoverySituation) -> tuple[ComparedOption, ...
     """Return the possible options as the plan records them for its approvers."""
     # Without the time of the loss, no option is known to be in time.
     in_time = {"yes": True if situation.proposal.began else None, "no": False}
-    return tuple(
-        {
+    options = []
+    for outcome in situation.possible:
+        option: ComparedOption = {
             "runbook": outcome.option.runbook,
             "title": _title_for_approvers(outcome),
             "chosen": outcome.option == situation.chosen,
@@ -376,8 +377,10 @@ def _compared_options(situation: RecoverySituation) -> tuple[ComparedOption, ...
             # An option that leaves an instance without its key isn't in time for that instance.
             "in_time": None if outcome.protectors_missing else in_time.get(outcome.heals),
         }
-        for outcome in situation.possible
-    )
+        if option["in_time"] and outcome.needs_cached_key:
+            option["needs_cached_key"] = True
+        options.append(option)
+    return tuple(options)
 
 
 def _title_for_approvers(outcome: OptionOutcome) -> str:

@@ -1,4 +1,4 @@
-"""Find all errors in a runbook and its children, without inputs or a sign-in."""
+"""Find the errors in a runbook and its children, without inputs or a sign-in."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from drengine.model.runbook import Runbook
 from drengine.runbook.check_members import find_bad_references
 from drengine.runbook.check_whole import Load, check_children, check_drill, error_at
 from drengine.runbook.extension_gates import with_children
-from drengine.runbook.loader import check
+from drengine.runbook.loader import build_and_check
 from drengine.runbook.yaml import YamlTree, parse_yaml
 from drengine.shell import command
 
@@ -46,19 +46,18 @@ def validate(
         InputFileError: the runbook doesn't exist, or can't be read.
     """
     document = find_document(name_or_path)
-    errors = check(document.text, document.file, catalogue(), Library(catalogue()).load_shipped)
-    if errors:
-        return document.file, errors
-    errors = _planning_errors(home, document, approvers, drill=drill)
-    if check_members:
-        errors += _unknown_members(document)
+    load_shipped = Library(catalogue()).load_shipped
+    runbook, errors = build_and_check(document.text, document.file, catalogue(), load_shipped)
+    if not errors:
+        errors = _planning_errors(home, document, approvers, drill=drill)
+    if runbook and check_members:
+        errors += _unknown_members(runbook, Path(document.file).parent)
     return document.file, errors
 
 
-def _unknown_members(document: Document) -> list[RunbookError]:
+def _unknown_members(runbook: Runbook, folder: Path) -> list[RunbookError]:
     """Return an error for each member that a runbook or a child reads, but that doesn't exist."""
-    library = Library(catalogue(), Path(document.file).parent)
-    runbook = library.load(document)
+    library = Library(catalogue(), folder)
 
     def find_child(name: str) -> Runbook | None:
         with suppress(InputError):  # `check_children` reports a child that doesn't load

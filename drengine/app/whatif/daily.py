@@ -122,7 +122,7 @@ def _summarize_row(row: LossForecast) -> str:
         return f"if {row.loss}: {problem}: {'; '.join(row.obstacles)}"
     parts = [f"{row.way}, keys back in about {minutes(row.keys_back_ms or 0)}"]
     if not row.auto_heal_met:
-        parts.append("too late for auto-heal")
+        parts.append(f"too late for auto-heal{row.auto_heal_exception}")
     if row.left_behind:
         parts.append(f"{len(row.left_behind)} left behind")
     return f"if {row.loss}: {'; '.join((*parts, *row.risks))}"

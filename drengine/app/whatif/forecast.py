@@ -19,7 +19,7 @@ from drengine.app.plans.make_plan import Planned, PlanRequest, make_plan
 from drengine.app.plans.marks import unsigned_recovery_warnings
 from drengine.app.recover.compare import OptionOutcome
 from drengine.app.recover.consumers_at_risk import label_of
-from drengine.app.recover.duration import time_to_key
+from drengine.app.recover.duration import TimeToKey, time_to_key
 from drengine.app.recover.find_options import (
     RecoverRequest,
     RecoverySituation,
@@ -487,7 +487,7 @@ def _with_plan(
         measured_ms=measured_ms,
         measured_in=tuple(measured_in),
         objective_ms=row.objective_ms or summary["objectives"]["rto_ms"],
-        auto_heal_met=None if obstacles else total_ms <= window_ms,
+        auto_heal_met=None if obstacles else TimeToKey(total_ms, window_ms).fits_window,
         obstacles=tuple(obstacle_texts),
         risks=tuple(dict.fromkeys(risks)),
         warnings=(*row.warnings, *warnings),

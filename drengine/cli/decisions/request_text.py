@@ -36,13 +36,12 @@ def request_text(
         yield from [*request_lines(shown, "see the warning below")][1:]
         yield f"Request   record {asked.seq}, digest {asked.digest}"
     passed_count = sum(finding["severity"] == "ok" for finding in shown.get("findings", ()))
-    passed = format_count(passed_count, "check")
     roles = one_line(" or ".join(shown.get("roles", ()))) or "any approver"
     if shown.get(SECOND_PERSON):
         roles += ", and a second person"
-    needs = (
-        f"  Needs {format_count(shown.get('approvals', 1), 'approval')} ({roles}). {passed} passed"
-    )
+    needs = f"  Needs {format_count(shown.get('approvals', 1), 'approval')} ({roles})"
+    if passed_count:
+        needs += f". {format_count(passed_count, 'check')} passed"
     if not details:
         needs += "; --details shows everything"
     lines = [*prose.lines_with_symbols(), *notes, prose.question]

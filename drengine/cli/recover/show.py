@@ -36,6 +36,7 @@ from drengine.errors import DrError
 from drengine.model.consumers import SQL_SERVER
 from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import ACCEPT_MISSING
+from drengine.model.forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
 from drengine.model.ids import is_same_id
 from drengine.model.key_users import with_remedy
 from drengine.model.people_times import ASSUMPTION
@@ -488,6 +489,9 @@ def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
 
 def _consumers_line(users: UserSearch) -> str:
     """Return a sentence on how many consumers of the HSM's keys were found, and where."""
+    if not users.subscriptions:
+        found = users.found or "none"
+        return f"Consumers: {found} found. No subscription could be searched completely"
     searched = format_count(users.subscriptions, "subscription")
     text = f"Consumers: {users.found or 'none'} found in {searched}"
     if not users.whole_tenant:
@@ -511,7 +515,10 @@ def _option_lines(outcome: OptionOutcome, users: UserSearch, *, is_repeated: boo
             claim = "Databases that still lack their key have it"
         else:
             claim = "Databases have their key"
-        yield f"{claim} after {outcome.range_text}, {_HEALS[outcome.heals]}"
+        timing = f"{claim} after {outcome.range_text}, {_HEALS[outcome.heals]}"
+        if outcome.needs_cached_key:
+            timing += f" if {KEY_STAYS_CACHED}. {CACHED_KEY_LIMIT}"
+        yield timing
     if _covers_everyone(outcome, users):
         yield "Covers all known consumers of this HSM"
     yield from option_doubts(outcome)

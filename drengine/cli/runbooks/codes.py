@@ -57,7 +57,7 @@ CODES: Final[Mapping[str, CodeExplanation]] = {
     ),
     "DR-I010": CodeExplanation(
         "A runbook is not valid",
-        "The message shows file, line and column. 'drengine validate FILE' lists all errors.",
+        "The message shows file, line and column. 'drengine validate FILE' lists the errors.",
     ),
     "DR-I011": CodeExplanation(
         "An expression cannot be evaluated",

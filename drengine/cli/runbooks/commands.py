@@ -203,11 +203,11 @@ def _error_json(error: RunbookError) -> dict[str, Any]:
 def validate_command(
     *, files: tuple[str, ...], approvers: Path | None, drill: bool, output_format: str
 ) -> int:
-    """Check each RUNBOOK (a file or the name of a shipped one) and list all errors.
+    """Check each RUNBOOK (a file or the name of a shipped one) and list its errors.
 
     Exits with 0 if all are valid, otherwise with 3. Every error is shown with file, line and
-    column, also those of the runbooks that it runs as children. It needs no inputs and no
-    sign-in.
+    column, also those of the runbooks that it runs as children. Some errors, such as invalid
+    YAML, hide others until they are corrected. It needs no inputs and no sign-in.
     """
     from drengine.app.runbooks.validate import validate  # noqa: PLC0415 - loads the document model
 

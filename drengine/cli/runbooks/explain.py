@@ -213,7 +213,9 @@ def _print_action(name: str, output_format: str) -> int:
             raise InputError(
                 f"{name} cannot be used: {why}", hint="Correct it, and install it again."
             )
-        topics = [*CATALOGUE.actions, *CATALOGUE.discoveries] if "." in name else manual.topics()
+        topics = [*manual.topics(), "actions", "discoveries", "exit-codes", "states"]
+        if "." in name:
+            topics = [*CATALOGUE.actions, *CATALOGUE.discoveries]
         raise InputError(
             f"'{name}' is unknown{did_you_mean(name.lower(), topics)}",
             hint="'drengine explain' lists the pages, 'drengine explain glossary' the terms,"

@@ -48,6 +48,7 @@ from drengine.model.plan_summary import (
     PlannedGate,
     PlannedPoint,
     PlanSummary,
+    describe_unknown_member,
 )
 from drengine.model.runbook import MOST, InputType, Runbook, RunClass
 from drengine.model.shapes.plan import as_discovered
@@ -233,10 +234,14 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
         {"step": step, **facts} for step, facts in summary["foreach"].items()
     ]
     _print_section("Child runs", fan_outs, format_fan_out)
-    _print_section("Warnings", summary["warnings"], str)
+    unknown = summary.get("unknown_members")
+    mistakes = [*map(describe_unknown_member, unknown["members"])] if unknown else []
+    _print_section("Warnings", [line for line in summary["warnings"] if line not in mistakes], str)
     _print_section("Not signed by an owner", [mark.sentence for mark in marks_in(summary)], str)
     refused = planned.blocking
     _show_findings(refused, "would be refused now", "✗")
+    if mistakes:
+        _print_section("Mistakes in the runbook", mistakes, lambda mistake: f"⚠ {mistake}")
     _show_findings(planned.warnings, "would begin with warnings", "⚠")
     _show_findings({"Before": planned.reminders}, "you approve", "○")
     say()

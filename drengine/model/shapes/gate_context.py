@@ -19,12 +19,13 @@ class KnownPrincipal(TypedDict):
     Attributes:
         id: its object id, in lower case.
         kind: an `application` is an entry of `drengine.yaml` that an owner has signed. The name
-            of a `consumer` is the inventory's, and that of the `backup-identity` is an input's.
+            of a `consumer` or a `managed-identity` is the inventory's, and that of the
+            `backup-identity` is an input's.
         name: empty for the operator.
     """
 
     id: str
-    kind: Literal["operator", "application", "consumer", "backup-identity"]
+    kind: Literal["operator", "application", "consumer", "managed-identity", "backup-identity"]
     name: str
 
 
@@ -41,6 +42,8 @@ class GateContext(TypedDict, total=False):
 
     Attributes:
         source, target: the names of the HSMs.
+        source_from_inventory: the source's region didn't respond, so the fact `source-hsm` shows
+            the inventory. As a fact, this would void an approval when the region fails or returns.
         effects: the steps behind the gate that grant, run a command or can't be undone.
         principal: the object id with which the run signs in.
         planned_as: the planner's object id, if workers with another principal drive the run.
@@ -53,6 +56,7 @@ class GateContext(TypedDict, total=False):
 
     source: str
     target: str
+    source_from_inventory: bool
     effects: list[GateEffect]
     principal: str
     planned_as: str

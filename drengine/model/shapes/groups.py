@@ -75,7 +75,7 @@ class PlannedGroup(TypedDict):
 
     Attributes:
         id: `fog:NAME`, or the resource id of the one instance.
-        failover_group: None for an instance that is switched alone.
+        failover_group: null for an instance that is switched alone.
         members: the primary comes first.
         unread: why the group couldn't be read completely. The plan doesn't switch it then.
         written_off: the partner, if it was declared permanently lost.

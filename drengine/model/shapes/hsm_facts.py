@@ -194,10 +194,12 @@ class BackupIdentity(TypedDict):
 
     Attributes:
         principal: its object id; also empty if it can't be read.
+        unread_status: the HTTP status with which that read failed; 0 if it had no response.
     """
 
     name: str
     principal: str
+    unread_status: NotRequired[int]
 
 
 class RestoredRoles(TypedDict, total=False):

@@ -152,7 +152,7 @@ def test_the_gate_is_shown_what_is_not_confirmed_and_by_whom():
     found = RULES["consumers"].check(facts, ctx)
     assert {one.severity for one in found} == {Severity.WARN}
     said = " ".join(one.message for one in found)
-    assert "storage accounts: whether they can be switched after a loss: not confirmed" in said
+    assert "it is not confirmed that storage accounts can be switched after a loss. This" in said
     assert "https://github.com/Azure/azure-cli/issues/27644" in said
     assert "could not list servers" in said
     assert "none of 2 disk encryption sets is switched before the others" in said

@@ -205,3 +205,24 @@ def test_an_identity_that_cannot_be_read_is_not_known_and_holds_nothing_up():
     ):
         seen = seen_of_an_identity(error)
         assert (seen["problems"], seen["exists"], seen["unread"]) == ([], True, error.message)
+
+
+@pytest.mark.parametrize(
+    ("status", "why", "has_advice"),
+    [
+        (403, "refused", True),
+        (503, "Azure responded with 503", False),
+        (0, "request failed", False),
+    ],
+)
+def test_only_a_403_for_the_identity_advises_to_ask_someone_else(status, why, has_advice):
+    async def principal_of(_identity: str) -> str:
+        raise AzureError("refused", status=status)
+
+    cloud = SimpleNamespace(subscription=SimpleNamespace(principal_of=principal_of))
+    given = context(cloud, inputs={"storage_identity": IDENTITY})
+    names = ("storage-access", "backup-identity")
+    facts = {name: asyncio.run(REGISTRY.observers[name](given)) for name in names}
+    (finding,) = REGISTRY.rules["H05"].check(facts, given)
+    assert finding.message.endswith(why)
+    assert (bool(finding.advice), IDENTITY in finding.message) == (has_advice, has_advice)

@@ -239,6 +239,11 @@ def test_a_secondary_whose_primary_is_written_off_is_made_primary_before_its_key
     said = told(world, group=group)
     assert "mi is the secondary of fog, whose primary first is written off" in said
     assert "set-primary -g rg -l west -n fog --allow-data-loss" in said
+    failing_over = replace(context(None), planned_failovers=lambda: frozenset({"fog"}))
+    (finding,) = RULES["switch"].check({"switch": seen(world, "switch", group=group)}, failing_over)
+    assert finding.advice == (
+        "This run fails the group over after the switch. Don't fail it over yourself."
+    )
     world.role = "Primary"
     assert told(world, group=group) == ""
 

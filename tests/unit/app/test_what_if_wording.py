@@ -69,3 +69,10 @@ def test_a_choice_is_left_out_only_if_a_person_who_is_needed_anyway_covers_it(
     monkeypatch.setattr(people, "steps_of", lambda *_: steps)
     monkeypatch.setattr(people, "read_identity", Mock(side_effect=InputError("no identity")))
     assert people.people_for(situation, Mock()) == needed
+
+
+@pytest.mark.parametrize(("loss", "may_be_cached"), [("region lost", True), ("purged", False)])
+def test_auto_heal_is_missed_after_a_region_loss_only_without_the_cached_key(loss, may_be_cached):
+    cell = LossForecast(loss, "open", auto_heal_met=False).cells()["Auto-heal window"]
+    assert cell.startswith("missed at this estimate")
+    assert (", unless the instances keep their cached key" in cell) is may_be_cached

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 from support.two_step_run import Change
 
 from drengine.actions.action import Registry, StepContext
-from drengine.engine.rule_checks import evaluate_planned_guards
+from drengine.actions.registry import REGISTRY
+from drengine.app.library import Library, catalogue
+from drengine.engine.rule_checks import evaluate_planned_guards, planned_failovers
 from drengine.errors import AzureError
 from drengine.model.catalogue import ActionSpec, Catalogue, Repeat
 from drengine.model.findings import block, ok, warn
@@ -141,3 +144,16 @@ async def test_a_step_that_the_run_has_no_use_for_is_not_warned_of():
 async def test_what_a_first_child_run_would_be_refused_for_is_told_with_its_place():
     found = await ahead(fits=True, seen="in use", above=ABOVE)
     assert found == {"below/first": ["contoso--new is in use"]}
+
+
+def test_failovers_are_planned_only_by_a_runbook_that_has_the_step():
+    library = Library(catalogue())
+    lost = {"lost": {"failovers": [{"failover_group": {"name": "fog"}}]}}
+    child = PlanPart("sqlmi-fail-over-group", "", "", {})
+    part = PlanPart("mhsm-region-failover", "", "", {}, lost, children={"fail-over": child})
+
+    def load(planned):
+        return library.load_shipped(planned.runbook_name)
+
+    assert planned_failovers(REGISTRY, load(part), part, load) == {"fog"}
+    assert planned_failovers(REGISTRY, load(part), replace(part, children={}), load) == set()

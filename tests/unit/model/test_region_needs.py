@@ -69,6 +69,8 @@ def test_the_inventory_has_the_hsms_identity_and_those_with_a_role_on_the_backup
         (SPARE.id, "Regional"),
         (OWN.id, "None"),
     ]
+    principals = [entry["principal"] for entry in locations["identities"]]
+    assert principals == [SPARE.principal, OWN.principal]
 
 
 def test_a_group_and_an_identity_of_the_hsms_region_are_advice():

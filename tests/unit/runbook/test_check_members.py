@@ -280,3 +280,20 @@ def test_another_packages_discovery_is_checked_only_if_it_declares_a_shape(read,
     runbook = load_runbook(text + asks("plan.pool.spares[0].nam"), "own.yaml", ours)
     bad_references = find_bad_references(runbook, ours, lambda _: None)
     assert [bad.to_json()["suggestion"] for bad in bad_references] == suggestions
+
+
+def test_the_hint_names_the_source_of_the_discovery(errors_of):
+    (direct,) = errors_of(PARENT + asks("plan.net.firewal"))
+    assert direct.hint == "'drengine explain hsm.network' lists the members."
+    (in_loop,) = errors_of(PARENT + runs_child('"${group.failover_grup}"'), asks("'x'"))
+    assert in_loop.hint == "'drengine explain sqlmi.groups' lists the members."
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    ["coalesce(", "steps.ask.outputs.x", "steps.none.outputs.x", "plan.none.x", "inputs.none.x"],
+)
+def test_another_error_does_not_hide_an_unknown_member(errors_of, mistake):
+    other, member = errors_of(PARENT + asks("plan.net.firewal") + asks(mistake, "second"))
+    assert (other.line, member.line) == (13, 12)
+    assert "has no member 'firewal'" in member.message

@@ -9,6 +9,7 @@ from typing import Any, Final, Literal
 
 from drengine.app.decisions.prose.phrases import join_names
 from drengine.app.decisions.prose.principals import Principals
+from drengine.model.forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
 from drengine.model.marks import marks_in
 from drengine.model.plan_summary import (
     CommandLine,
@@ -65,7 +66,10 @@ def describe_context(
     options = context.get("ways", ())
     for option in options:
         if option["chosen"]:
-            sentence = f"Estimate when the plan was made: {_describe_timing(option)}."
+            sentence = f"Estimate when the plan was made: {_describe_timing(option)}"
+            if option.get("needs_cached_key"):
+                sentence += f" if {KEY_STAYS_CACHED}. {CACHED_KEY_LIMIT}"
+            sentence += "."
             if all(other["in_time"] is False for other in options):
                 sentence += " No other option is in time."
             yield sentence
@@ -78,6 +82,8 @@ def context_warnings(context: GateContext) -> Iterator[str]:
     for option in context.get("ways", ()):
         if option["in_time"] and not option["chosen"]:
             timing = _describe_timing({**option, "in_time": None})
+            if option.get("needs_cached_key"):
+                timing += f"; in time only if {KEY_STAYS_CACHED}"
             yield f"Another option would be in time, as of the plan: {option['title']} ({timing})."
 
 

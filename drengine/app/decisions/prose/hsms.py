@@ -63,6 +63,21 @@ def describe_source(fact: SourceHsm) -> Iterator[str]:
         yield _describe_state(fact)
 
 
+def describe_recorded_source(fact: SourceHsm) -> Iterator[str]:
+    """Yield that the source's region doesn't respond, and what the inventory last recorded."""
+    name = fact["name"]
+    if deletion := fact.get("soft_deleted"):
+        yield _describe_deletion(name, deletion)
+    protection = "on" if fact["purge_protection"] else "off"
+    recorded = f"purge protection was {protection}"
+    if _accepts_all_networks(fact):
+        recorded += ", and it accepted connections from all networks"
+    yield (
+        f"{name} can't be read, because {fact['location']} doesn't respond. When the inventory last"
+        f" recorded it, {recorded}."
+    )
+
+
 def describe_target(fact: TargetHsm) -> Iterator[str]:
     """Yield whether the target exists, and its state."""
     yield _describe_state(fact)
@@ -76,9 +91,13 @@ def _describe_state(hsm: HsmState) -> str:
     state = format_activation(hsm["activation"])
     protection = "on" if hsm["purge_protection"] else "off"
     sentences = f"{hsm['name']} ({hsm['location']}) is {state}; purge protection is {protection}."
-    if hsm.get("public_access") == "Enabled" and hsm.get("default_action") != "Deny":
+    if _accepts_all_networks(hsm):
         sentences += " It accepts connections from all networks."
     return sentences
+
+
+def _accepts_all_networks(hsm: HsmState) -> bool:
+    return hsm.get("public_access") == "Enabled" and hsm.get("default_action") != "Deny"
 
 
 def _describe_deletion(name: str, deletion: SoftDeletion, deleted_by: str = "") -> str:
@@ -205,7 +224,7 @@ def _describe_roles_of(hsm: str, fact: RestoredRoles, principals: Principals) ->
 def describe_grants(fact: list[RoleRow], principals: Principals) -> Iterator[str]:
     """Yield the role assignments that the run may create for managed identities."""
     if fact:
-        yield "If a managed identity can't use its keys, it gets at most:"
+        yield "The run assigns these roles only to identities that can't use their keys yet:"
         yield from _describe_assignments(fact, principals)
 
 

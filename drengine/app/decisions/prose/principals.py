@@ -17,6 +17,7 @@ _PLAIN_NAME: Final = re.compile(r"[\w./@-]+", re.ASCII)
 _CONFIRMED: Final = {"operator": "the operator", "application": "{} in the signed drengine.yaml"}
 _UNCONFIRMED: Final = {
     "consumer": "identity of {}, according to the inventory",
+    "managed-identity": "managed identity {}, according to the inventory",
     "backup-identity": "this run's backup identity {}",
 }
 """No owner has signed these names, so the lookup command includes their principals."""

@@ -22,7 +22,7 @@ from drengine.app.decisions.prose.describe import (
 )
 from drengine.app.decisions.prose.phrases import bullets
 from drengine.app.decisions.prose.principals import Principals
-from drengine.app.decisions.prose.wording import FACTS
+from drengine.app.decisions.prose.wording import FACTS, choose_wording
 from drengine.evidence.text import visible
 from drengine.model.earlier_releases.announcements import is_earlier_announcement
 from drengine.model.findings import ANNOUNCES, PRINCIPALS
@@ -88,7 +88,7 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     for name in (*known_facts, *other_facts):
         excerpts: list[Any] = []
         fact = first_rows(asked.facts[name], excerpts)
-        lines += describe(name, fact, FACTS.get(name), principals)
+        lines += describe(name, fact, choose_wording(name, context), principals)
         warnings += [_describe_excerpt(name, excerpt, asked) for excerpt in excerpts]
     stated_facts = [name for name, fact in asked.facts.items() if fact]
     lines += describe_context(context, principals, stated_facts)

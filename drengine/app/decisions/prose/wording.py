@@ -7,6 +7,7 @@ from typing import Final
 
 from drengine.app.decisions.prose import consumers, hsms, keys, restores
 from drengine.app.decisions.prose.describe import Wording
+from drengine.model.shapes.gate_context import GateContext
 
 BLOB: Final = "restore-blob"
 
@@ -51,3 +52,10 @@ FACTS: Final[Mapping[str, Wording]] = {
     "new-version": keys.describe_new_key,
 }
 """Fact -> its wording, in the order in which the facts are shown."""
+
+
+def choose_wording(name: str, context: GateContext) -> Wording | None:
+    """Return the wording of a fact in a request with this context; None if it has none."""
+    if name == "source-hsm" and context.get("source_from_inventory"):
+        return hsms.describe_recorded_source
+    return FACTS.get(name)

@@ -35,6 +35,7 @@ from support.gate_facts import (
     shipped_gates,
 )
 
+from drengine.app.decisions.prose.principals import Principals
 from drengine.app.decisions.prose.wording import FACTS
 from drengine.engine.principal_names import find_principal_names, list_consumer_identities
 from drengine.model.findings import ANNOUNCES, PRINCIPALS, ok, warn
@@ -278,3 +279,41 @@ def test_a_sentence_that_a_warning_repeats_is_shown_once():
     warning = warn("standby-unused", f"could not be read: {REFUSED}", "Check it.")
     prose = prose_of({"standby-users": USUAL["standby-users"]}, findings=[warning.to_json()])
     assert "\n".join(prose.lines_with_symbols()).count(REFUSED) == 1
+
+
+def test_a_source_whose_region_does_not_respond_is_not_said_to_be_active():
+    lines = lines_of("source-hsm", USUAL["source-hsm"], context={"source_from_inventory": True})
+    (line,) = lines
+    assert line.startswith(
+        f"{OLD} can't be read, because westeurope doesn't respond. When the inventory last recorded"
+        " it, purge protection was"
+    )
+    assert " is active" in lines_of("source-hsm", USUAL["source-hsm"])[0]
+
+
+def test_an_option_that_is_in_time_only_with_a_cached_key_names_that_assumption():
+    option = {"title": "Rebuild", "keys_back_ms": 39 * 60_000, "in_time": True}
+    ways = [{**option, "chosen": chosen, "needs_cached_key": True} for chosen in (True, False)]
+    prose = prose_of({}, context={"ways": ways})
+    (line,), (warning,) = prose.lines, prose.warnings
+    assert line.endswith(
+        "in time for auto-heal if the instances keep their cached key. Azure documents 24 hours for"
+        " that after a network fault, but nothing for a lost region."
+    )
+    assert "in time only if the instances keep their cached key" in warning
+
+
+def test_an_identity_of_a_lost_region_is_named_from_the_inventory():
+    identities = [{"id": "/x/id-backup", "principal": BACKUP_IDENTITY}, {"id": "/x/older-entry"}]
+    inventory = json.dumps({"locations": {"identities": identities}})
+    plan = SimpleNamespace(cloud=CloudIdentity("AzureCloud", "t", "s", OPERATOR), summary={})
+    state = SimpleNamespace(first_record={"inputs": {"inventory": {"sha256": "1"}}})
+    run = SimpleNamespace(
+        env=SimpleNamespace(plan=plan, store=SimpleNamespace(get_object=lambda _: inventory)),
+        chain=SimpleNamespace(state=state),
+        runbook=SimpleNamespace(name_of=str),
+    )
+    principals = Principals({"names": find_principal_names(run, [BACKUP_IDENTITY], ())})
+    assert principals.name(BACKUP_IDENTITY) == (
+        f"{BACKUP_IDENTITY} (managed identity id-backup, according to the inventory)"
+    )
