@@ -40,7 +40,7 @@ def test_everything_is_switched_once_and_proved(hold):
     assert criterion(result)["detail"].startswith("4 of 4")
     assert sent.count("storage.account.write") == 1
     page = (result.evidence / "reports/executive.html").read_text()
-    assert "without their old key: contoso--hsm was still there." in page
+    assert "without their old key: contoso--hsm may still have had it." in page
 
 
 def test_an_account_that_needs_its_lost_key_is_told_and_the_disks_are_switched(hold):

@@ -510,14 +510,14 @@ def _limits(facts: EvidenceFacts) -> Iterator[str]:
 
 
 def _old_hsm_limit(facts: EvidenceFacts) -> Iterator[str]:
-    """Yield a caveat if consumers were switched while the old HSM still existed.
+    """Yield a caveat if consumers were switched while the old HSM was not known to be deleted.
 
     Such a run doesn't prove that they can be switched after its loss.
     """
     source = mapping(gate_facts_of(facts).get("source-hsm"))
     if source.get("exists") and any(row.is_switched for row in consumers_of(facts)):
         name = text(source.get("name"))
-        yield f"That consumers can be switched without their old key: {name} was still there."
+        yield f"That consumers can be switched without their old key: {name} may still have had it."
 
 
 def child_names(facts: EvidenceFacts) -> dict[str, str]:

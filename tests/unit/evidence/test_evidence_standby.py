@@ -140,7 +140,7 @@ def test_consumers_are_counted_and_a_switch_beside_the_old_hsm_proves_less(found
     )
     run = replace(run, runs=(*run.runs, *children))
     assert "1 of 3 consumers switched; not switched: files and cosmos." in summary_of(run)
-    assert "without their old key: contoso was still there." in not_proved(run)[1]
+    assert "without their old key: contoso may still have had it." in not_proved(run)[1]
     assert "<b>1 of 3</b><span>consumers switched" in render_executive(run)
 
 
