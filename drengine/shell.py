@@ -26,6 +26,33 @@ _LOCK_BY_ID: Final = re.compile(
     r"(?![^;&|]*--subscription)"
 )
 
+STATEFUL_COMMANDS: Final = (
+    "actions|approval|approve|cancel|card|ceremony|continue|coverage|deliver|diff|evidence|fleet|incident-time"
+    "|inventory|journal|key|mark-done|note|pause|plan|ready|recover|reject|report|request|resolve|resume|rollback"
+    "|run|serve|skip|status|take-over|trends|verify|watch|init|join|people|check|notifications"
+    "|recovery-plan"
+)
+"""Commands that use a state directory or a cloud. Others work in any shell, or name their lab."""
+
+_STAYS_OUTSIDE: Final = "cloud|extension|login|logout"
+"""The commands of az that change only az itself."""
+
+_ENGLISH: Final = (
+    "and|as|can|command|commands|could|did|does|doesn|for|has|in|is|may|must|on|options|or|that|to"
+    "|uses|was|will|with|would"
+)
+"""Words that follow "az" in a sentence. Any other word counts as a command, which is safer."""
+
+PRINTED_COMMAND: Final = re.compile(
+    r"""(?P<in_shell>-- (?:sh -c|powershell -Command) (?:'[^']*'|"'")+)"""
+    r"|(?<![\w./-])(?<!-- )(?<!-m )"
+    rf"(?:(?P<ours>drengine)(?= (?:{STATEFUL_COMMANDS})(?![\w-]))"
+    rf"|az(?= [a-z])(?! (?:{_STAYS_OUTSIDE}|{_ENGLISH})(?![\w-])))"
+)
+"""Finds the commands in a sentence that would leave a lab without `lab exec`."""
+
+_LAB_EXEC: Final = "drengine lab exec --"
+
 _BETWEEN_WORDS: Final = r"(?P<separator>&&|[;\n])|[^\S\n]+|#[^\n]*"
 _POSIX_TOKEN: Final = re.compile(
     rf"{_BETWEEN_WORDS}|\\\n"
@@ -149,28 +176,44 @@ def split_commands(line: str) -> list[list[str]]:
 
     A line that needs a shell, such as one with a pipe or a variable, is one command that starts it.
     """
-    commands = _find_plain_commands(line)
+    commands = _find_plain_commands(line, is_powershell=IS_POWERSHELL)
     if commands is None:
-        return [_run_in_shell(line)]
+        return [_run_in_shell(line, is_powershell=IS_POWERSHELL)]
     return [[_unquote(word[0]) for word in words] for words in commands]
 
 
 def prefix_commands(line: str, prefix: str, *, except_for: Collection[str]) -> str:
     """Return a line with `prefix` before each command, unless its program is in `except_for`."""
-    commands = _find_plain_commands(line)
+    return _prefix_commands(line, prefix, except_for, is_powershell=IS_POWERSHELL)
+
+
+def line_for_lab(line: str) -> str:
+    """Return a line with `lab exec` before each command. The result is the same on every system."""
+    return _prefix_commands(line, _LAB_EXEC, (), is_powershell=False)
+
+
+def text_for_lab(text: str) -> str:
+    """Return a sentence with `lab exec` before each of its commands that would leave the lab."""
+    return PRINTED_COMMAND.sub(lambda match: match["in_shell"] or f"{_LAB_EXEC} {match[0]}", text)
+
+
+def _prefix_commands(
+    line: str, prefix: str, except_for: Collection[str], *, is_powershell: bool
+) -> str:
+    commands = _find_plain_commands(line, is_powershell=is_powershell)
     if commands is None:
-        quote = _quote_for_powershell if IS_POWERSHELL else shlex.quote
-        return " ".join([prefix, *map(quote, _run_in_shell(line))])
+        quote = _quote_for_powershell if is_powershell else shlex.quote
+        return " ".join([prefix, *map(quote, _run_in_shell(line, is_powershell=is_powershell))])
     for program, *_ in reversed(commands):
         if program[0] not in except_for:
             line = f"{line[: program.start()]}{prefix} {line[program.start() :]}"
     return line
 
 
-def _find_plain_commands(line: str) -> list[list[re.Match[str]]] | None:
+def _find_plain_commands(line: str, *, is_powershell: bool) -> list[list[re.Match[str]]] | None:
     """Return the words of each command in a line; None unless it only runs programs in turn."""
     commands: list[list[re.Match[str]]] = [[]]
-    for token in (_POWERSHELL_TOKEN if IS_POWERSHELL else _POSIX_TOKEN).finditer(line):
+    for token in (_POWERSHELL_TOKEN if is_powershell else _POSIX_TOKEN).finditer(line):
         if token.lastgroup == "other":
             return None
         if token.lastgroup == "separator":
@@ -183,8 +226,8 @@ def _find_plain_commands(line: str) -> list[list[re.Match[str]]] | None:
     return commands
 
 
-def _run_in_shell(line: str) -> list[str]:
-    return ["powershell", "-Command", line] if IS_POWERSHELL else ["sh", "-c", line]
+def _run_in_shell(line: str, *, is_powershell: bool) -> list[str]:
+    return ["powershell", "-Command", line] if is_powershell else ["sh", "-c", line]
 
 
 def _unquote(word: str) -> str:

@@ -27,9 +27,10 @@ from drengine.app.decisions.request import exchange_certificate
 from drengine.app.decisions.submit import ActingPerson
 from drengine.app.home import Home
 from drengine.app.kit.run_link import CALL_FILE, exchange_folder, kit_link
-from drengine.app.status.command_prefix import add_prefix
+from drengine.app.status.command_prefix import add_prefix, as_typed
 from drengine.app.status.next_commands import after_signal, answer_commands
 from drengine.app.status.view import read_run
+from drengine.app.status.waits import APPROVE, CEREMONY
 from drengine.errors import InputError
 from drengine.evidence.text import visible
 from drengine.journal.store import JournalStore
@@ -126,6 +127,7 @@ class DecisionPages:
             why_not=why_not if eligible_people else "",
             commands=commands,
             has_kit=has_kit,
+            kit_command=as_typed(CEREMONY if step_request.get("kind") else APPROVE),
             downloads=downloads,
         )
 

@@ -306,7 +306,7 @@ def build_page_parts(view: RunView, now_ms: int, context: PageContext) -> PagePa
         if view.root_run not in task.runs:  # it can be marked as done only on its own run's page
             record = task.record
             tasks[f"work:{work_id(record)}"] = PageTask(
-                record.description, add_prefix(task_command(record)), link="", done=None
+                add_prefix(record.description), add_prefix(task_command(record)), link="", done=None
             )
     first_shown = len(context.events) - _MAX_EVENTS
     events = {
@@ -342,7 +342,7 @@ def _build_header(view: RunView, context: PageContext) -> PageHeader:
         word=word,
         tone=_tone(colour),
         owner=view.owner,
-        why=_header_reasons(view, context),
+        why=tuple(map(add_prefix, _header_reasons(view, context))),
         hsm=hsm_names(root.first_record["inputs"]),
     )
 
@@ -415,10 +415,12 @@ def _build_current_needs(view: RunView, now_ms: int, context: PageContext) -> Cu
     remarks = (
         *unpurged_hsm_lines(view.root, now_ms),
         *notices(view),
-        *map(add_prefix, context.unreached),
+        *context.unreached,
     )
     needs = tuple(_build_request(view, wait, context) for wait in waits)
-    return CurrentNeeds(_idle_text(view), needs, troubles, remarks, other_commands)
+    return CurrentNeeds(
+        _idle_text(view), needs, troubles, tuple(map(add_prefix, remarks)), other_commands
+    )
 
 
 def _idle_text(view: RunView) -> str:
@@ -452,7 +454,7 @@ def _build_request(view: RunView, wait: RunWait, context: PageContext) -> PageRe
         wait=wait,
         name=step_name(wait.run, step),
         who=role_in_words(wait.who),
-        against=tuple(blocking_findings(view.requests.get((wait.run, step), {}))),
+        against=tuple(map(add_prefix, blocking_findings(view.requests.get((wait.run, step), {})))),
         commands=page_commands(commands),
         role=role,
         played_by=(context.parts or {}).get(role, ""),
@@ -568,7 +570,7 @@ def _build_task(
         done_note: the note that marks it as done. It is shown only while the task is closed.
         closed_reason: why the task is closed; None if it is open.
     """
-    description, command = task.description, add_prefix(task_command(task))
+    description, command = add_prefix(task.description), add_prefix(task_command(task))
     link = "" if view.is_sealed else f"/runs/{view.root_run}/work/{work_id(task)}"
     if done_note is None or closed_reason is None:
         return PageTask(description, command, link, None, closed_reason or "")
@@ -600,7 +602,7 @@ def _build_evidence(view: RunView, context: PageContext) -> Evidence:
     return Evidence(
         is_over=root.status.is_over,
         verdict=verdict,
-        reasons=reasons,
+        reasons=tuple(map(add_prefix, reasons)),
         is_good=is_good,
         reservation=reservation,
         is_open=is_open,

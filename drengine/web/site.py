@@ -17,6 +17,7 @@ from starlette.responses import HTMLResponse, Response
 from drengine.actions.deliveries import MAX_FILE_BYTES
 from drengine.app.home import Home
 from drengine.app.reporter import SILENT, Reporter
+from drengine.app.status.command_prefix import add_prefix
 from drengine.evidence.report.render import render_page
 from drengine.evidence.text import hsm_names
 from drengine.journal.store import JournalStore
@@ -56,7 +57,9 @@ class Site:
 
     def page(self, template: str, request: Request, status: int = 200, **values: Any) -> Response:
         """Return a page of `templates/web`; it extends `web/page.html.j2`."""
-        text = render_page(f"web/{template}", person=person_of(request), **values)
+        text = render_page(
+            f"web/{template}", person=person_of(request), add_prefix=add_prefix, **values
+        )
         return HTMLResponse(text, status)
 
     def hsm_of(self, run: str) -> str:

@@ -15,6 +15,7 @@ from drengine.cli.main import COMMANDS
 from drengine.drills.rehearsal import exec_prefix
 from drengine.errors import LabMismatch
 from drengine.model.tasks import ManualTask
+from drengine.shell import STATEFUL_COMMANDS
 
 EXEC = "drengine lab exec --home '/a lab' --"
 
@@ -101,7 +102,7 @@ def test_the_lab_is_named_where_it_is_not_the_usual_one(monkeypatch, tmp_path):
 def test_every_command_is_known_as_one_of_the_home_or_of_any_shell():
     others = {"completion", "drill", "explain", "lab", "lint", "new", "rules", "runbooks"}
     others |= {"schema", "validate"}
-    assert set(command_prefix.STATEFUL_COMMANDS.split("|")) == COMMANDS.keys() - others
+    assert set(STATEFUL_COMMANDS.split("|")) == COMMANDS.keys() - others
 
 
 CHANGING = re.compile(

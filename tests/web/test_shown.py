@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 from base64 import b64encode
+from types import SimpleNamespace
 
 import pytest
 from support.soft_passkey import SoftPasskey
@@ -167,3 +168,16 @@ def test_the_page_for_deciding_in_a_kit_run_starts_with_the_plain_command(story,
     page = words(ask(home, DECIDE))
     assert "drengine approve" in page.partition("Details")[0]
     assert "has a passkey" not in page
+
+
+def test_in_a_lab_the_plain_command_and_those_in_warnings_stay_in_the_lab(story, home, monkeypatch):
+    monkeypatch.setenv(VARIABLE, "drengine lab exec --")
+    monkeypatch.setattr("drengine.web.decide.kit_link", lambda *_: ("/share/kit", "id"))
+    prose = SimpleNamespace(
+        lines=[], failed_checks=[], warnings=["To force it: az sql mi failover"]
+    )
+    monkeypatch.setattr("drengine.web.decide.describe_request", lambda *_: prose)
+    story().plans().asks()
+    page = words(ask(home, DECIDE)).partition("Details")[0]
+    assert f"drengine lab exec --person NAME -- {shlex.join(program())} approve" in page
+    assert "To force it: drengine lab exec -- az sql mi failover" in page

@@ -2,8 +2,8 @@
 
 Commands get the `drengine lab exec` prefix when the user works through it: the user's shell is
 outside the lab, so a pasted command would use another state directory, or reach Azure. A printed
-`plan` command gets `--kit` where it wouldn't find this command's kit. Commands in journals, reports
-and files get neither, because they are read elsewhere.
+`plan` command gets `--kit` where it wouldn't find this command's kit. Commands in journals and
+files get neither, because they are read elsewhere. The report of a lab's run has a fixed prefix.
 
 A manual task's record says what its commands are. In other text, such as hints and findings, the
 commands of `az` and `drengine` are found by a pattern.
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from drengine.model.traits import COMMANDS
-from drengine.shell import NextCommand, command, prefix_commands
+from drengine.shell import PRINTED_COMMAND, NextCommand, command, prefix_commands
 
 if TYPE_CHECKING:  # every command imports this module, also --version
     from drengine.model.tasks import ManualTask
@@ -30,29 +30,6 @@ if TYPE_CHECKING:  # every command imports this module, also --version
 VARIABLE: Final = "DRENGINE_PREFIX"
 """`lab exec` sets this environment variable to the words that were typed before the command."""
 
-STATEFUL_COMMANDS: Final = (
-    "actions|approval|approve|cancel|card|ceremony|continue|coverage|deliver|diff|evidence|fleet|incident-time"
-    "|inventory|journal|key|mark-done|note|pause|plan|ready|recover|reject|report|request|resolve|resume|rollback"
-    "|run|serve|skip|status|take-over|trends|verify|watch|init|join|people|check|notifications"
-    "|recovery-plan"
-)
-"""Commands that use a state directory or a cloud. Others work in any shell, or name their lab."""
-
-_STAYS_OUTSIDE: Final = "cloud|extension|login|logout"
-"""The commands of az that change only az itself."""
-
-_ENGLISH: Final = (
-    "and|as|can|command|commands|could|did|does|doesn|for|has|in|is|may|must|on|options|or|that|to"
-    "|uses|was|will|with|would"
-)
-"""Words that follow "az" in a sentence. Any other word counts as a command, which is safer."""
-
-_PRINTED_COMMAND: Final = re.compile(
-    r"""(?P<in_shell>-- (?:sh -c|powershell -Command) (?:'[^']*'|"'")+)"""
-    r"|(?<![\w./-])(?<!-- )(?<!-m )"
-    rf"(?:(?P<ours>drengine)(?= (?:{STATEFUL_COMMANDS})(?![\w-]))"
-    rf"|az(?= [a-z])(?! (?:{_STAYS_OUTSIDE}|{_ENGLISH})(?![\w-])))"
-)
 _PERSON: Final = re.compile(r" --person \S+")
 _OWNER_COMMAND: Final = re.compile(r"drengine (?:people|init)")
 _NEWCOMER_COMMAND: Final = re.compile(r"drengine join(?! --new-key)")
@@ -141,7 +118,7 @@ def _with_prefix(text: str, prefix: str) -> str:
             own_prefix = _prefix_for_other_person(prefix)
         return f"{own_prefix} {own_program if match['ours'] else 'az'}"
 
-    return _PRINTED_COMMAND.sub(with_prefix, text)
+    return PRINTED_COMMAND.sub(with_prefix, text)
 
 
 def _prefix_for_other_person(prefix: str) -> str:

@@ -70,6 +70,7 @@ from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
 from drengine.model.read_tasks import find_task
 from drengine.model.tasks import ManualTask
+from drengine.shell import line_for_lab, text_for_lab
 
 _MOST_ROWS: Final = 100
 """The most keys or databases that a page lists; facts.json has them all."""
@@ -257,6 +258,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         md=_escape_markdown,
         without_command=_without_command,
         split_task=_split_task,
+        with_lab_prefix=_with_lab_prefix,
         instructions_file=_instructions_file,
         qualify_verdict=qualify_verdict,
         gauge=appearance.gauge_of,
@@ -289,13 +291,26 @@ def _find_task(context: Context, sentence: str) -> ManualTask:
 def _split_task(context: Context, sentence: str) -> tuple[str, str]:
     """Return a manual task's description and its command; the command may be empty."""
     task = _find_task(context, sentence)
-    return task.description, task.command
+    if not _is_lab(context):
+        return task.description, task.command
+    return text_for_lab(task.description), line_for_lab(task.command)
 
 
 @jinja2.pass_context
 def _without_command(context: Context, sentence: str) -> str:
     """Return a manual task without its command, or a lead-in such as `To list them:`."""
-    return _find_task(context, sentence).summary
+    return _with_lab_prefix(context, _find_task(context, sentence).summary)
+
+
+@jinja2.pass_context
+def _with_lab_prefix(context: Context, text: str) -> str:
+    """Return a text of a lab's report with `lab exec` before its commands; others unchanged."""
+    return text_for_lab(text) if _is_lab(context) else text
+
+
+def _is_lab(context: Context) -> bool:
+    """Whether a page is about a lab. Only the facts decide, so a verifier gets the same bytes."""
+    return bool(getattr(context.get("facts"), "is_lab", False))
 
 
 @jinja2.pass_context

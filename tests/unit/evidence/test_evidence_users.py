@@ -282,8 +282,10 @@ def test_the_one_page_has_the_first_tasks_without_their_commands(run):
     short = render_executive(facts)
     assert [f"thing{number}" in short for number in (0, 2, 3)] == [True, True, False]
     assert "az repair" not in short
-    assert render_html(facts).count('<pre class="copy">az repair --id ') == len(tasks)
-    assert "```sh\n  az repair --id 8\n  ```" in render_markdown(facts)
+    for is_lab, prefix in ((False, ""), (True, "drengine lab exec -- ")):
+        facts = replace(facts, is_lab=is_lab)
+        assert render_html(facts).count(f'<pre class="copy">{prefix}az repair --id ') == len(tasks)
+        assert f"```sh\n  {prefix}az repair --id 8\n  ```" in render_markdown(facts)
 
 
 @pytest.mark.parametrize(("kind", "is_late"), [("history", True), ("tags", False)])

@@ -79,6 +79,13 @@ def test_an_estate_that_is_not_protected_is_shown_with_what_is_missing(night):
     assert "Protection: the lock keep" in shown(folder, "open")
 
 
+def test_the_commands_in_the_report_of_a_lab_stay_in_the_lab(night):
+    night.estate.recover("Ann: look (az sql mi show), and delete it: az keyvault delete -n old")
+    page = shown(night.folder(), "open")
+    assert "(drengine lab exec -- az sql mi show)" in page
+    assert "drengine lab exec -- az keyvault delete -n old" in page
+
+
 def test_an_open_incident_says_whom_it_waits_for_and_claims_no_result(night):
     story = night.estate.begin(RECOVERY, incident_at=INCIDENT)
     story.ask("keys", roles=("security-officer",))

@@ -213,7 +213,7 @@ def test_the_command_of_any_program_is_shown_as_a_command(estate):
     assert (row["owner"], row["title"], row["hsm"]) == ("platform team", "deploy", "new")
     assert row["commands"] == [["terraform", "apply", "-var", "a=b c"]]
     report_lines = map(str.strip, render_markdown(estate.facts(recovery)).splitlines())
-    assert TERRAFORM.command in report_lines
+    assert f"drengine lab exec -- {TERRAFORM.command}" in report_lines
 
 
 @pytest.mark.parametrize(
