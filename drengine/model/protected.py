@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from drengine.model.addresses import NamedHsm
+from drengine.model.addresses import NamedHsm, hsm_name
 from drengine.model.consumers import MANAGED_INSTANCE, kind_of
 from drengine.model.extensions import DiagnosticSetting, Lock
 from drengine.model.ids import part_of_id
 from drengine.model.inventory import Inventory, OptionalMember
+from drengine.model.keep_known import kept_resources
 from drengine.model.key_users import principal_gaps_of
+from drengine.model.lineage import lineage_of
 
 PROTECTED: Final = "protected_sha256"
 """The output of the daily check that names its stored `Protected`."""
@@ -127,9 +129,13 @@ def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]
     """Return the standbys, and the consumers and safeguards of an inventory that was just taken."""
     resources = {Resource(standby_id.lower(), STANDBY) for standby_id in standby_ids}
     other_protectors = {}
+    unread_ids = kept_resources(inventory)
+    own_names = lineage_of(inventory).names(hsm.name)
     for instance in inventory["instances"]:
         uri = instance["protector"]["uri"] or ""
-        if hsm.holds(uri):
+        # An instance in a lost region is still recorded with a predecessor's key. It hasn't moved.
+        is_left_behind = instance["id"].lower() in unread_ids and hsm_name(uri).lower() in own_names
+        if hsm.holds(uri) or is_left_behind:
             resources.add(Resource(instance["id"].lower(), kind_of(MANAGED_INSTANCE).singular))
         else:
             host = uri.partition("://")[2].partition("/")[0].partition(":")[0]

@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from drengine.model.canonical import JsonObject
 from drengine.model.key_state import KeyState
+from drengine.model.tasks import ManualTask
 
 
 class Next(StrEnum):
@@ -39,6 +40,7 @@ class Change:
         disconnects: the id of the HSM whose private endpoint its commands delete.
         is_counted: false for a database that was already out of service before the loss. It needs
             nothing, and isn't proved to be online; `why` says so.
+        task: the wording and the command of its manual task, if that is not to restore it.
     """
 
     id: str
@@ -54,6 +56,7 @@ class Change:
     deletes: str = ""
     disconnects: str = ""
     is_counted: bool = True
+    task: ManualTask | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

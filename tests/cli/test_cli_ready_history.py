@@ -18,6 +18,7 @@ from drengine.app.status.recoveries import replaced_warning
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import canonical
 from drengine.model.keep_known import KEPT_RESOURCES
+from drengine.model.lineage import PREDECESSOR_TAG
 from drengine.model.protected import PROTECTED, Protected, protected_in
 from drengine.model.records import RecordType as R
 from drengine.model.run import NEW_INVENTORY
@@ -186,6 +187,17 @@ def test_an_instance_that_moved_is_a_finding_until_its_new_hsm_is_checked(site):
     assert f"mi has moved to other.{SUFFIX}, which no check" in site.findings()[0]
     site.check("other", protector="other")
     assert site.findings() == []
+
+
+@pytest.mark.parametrize(("protector", "has_moved"), [("lost", False), ("other", True)])
+def test_an_unreadable_instance_with_the_key_of_a_predecessor_has_not_moved(protector, has_moved):
+    at = "2026-01-01T00:00:00Z"
+    hsm = {**HSM, "name": "old", "tags": {PREDECESSOR_TAG: f"lost@{at}"}}
+    instance = f"{GROUP}/instances/mi".lower()
+    uri = f"https://{protector}.{SUFFIX}/keys/tde/1"
+    inventory = {"hsm": hsm, "instances": [{"id": instance, "protector": {"uri": uri}}]}
+    protected = protected_in({**inventory, "kept": {instance: at}}, NamedHsm("old", SUFFIX), ())
+    assert (instance in protected.moved, protected.has_consumers) == (has_moved, not has_moved)
 
 
 HSM = {"id": f"{GROUP}/Microsoft.KeyVault/managedHSMs/old"}

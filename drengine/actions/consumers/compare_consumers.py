@@ -18,7 +18,7 @@ from drengine.actions.consumers.find import (
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.actions.consumers.repoint_consumer import LINK, REPOINT, REVALIDATE
-from drengine.actions.key_use.key_users import find_users, raise_if_transient
+from drengine.actions.key_use.key_users import find_users, gap_task, raise_if_transient
 from drengine.actions.lookup.find_hsm import responds
 from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import instance_key_name
@@ -92,7 +92,9 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
     compared = {change.id.lower() for change in changes}
     reasons |= {gap: gap for gap in await find_predecessor_gaps(ctx, search, compared)}
     return changes + [
-        Change(f"search/{gap}", title, "HSM administrator", Next.PEOPLE, why=reason)
+        Change(
+            f"search/{gap}", title, "HSM administrator", Next.PEOPLE, why=reason, task=gap_task(gap)
+        )
         for gap, reason in reasons.items()
     ]
 

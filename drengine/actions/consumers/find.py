@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.declared_loss import DECLARED, read_declared_loss
-from drengine.actions.key_use.key_users import find_users, with_roles_of
+from drengine.actions.key_use.key_users import find_users, gap_task, with_roles_of
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
@@ -409,15 +409,7 @@ class ListManualSwitches(ReadAction):
             for row in manual_switches
         ]
         if not ctx.values.get("searched_again"):
-            unread = ctx.plan["consumers"]["unread"]
-            tasks += [
-                ManualTask(
-                    task_id("unsearched", scope),
-                    "",
-                    f"look for consumers that were not found: {scope}",
-                )
-                for scope in unread
-            ]
+            tasks += map(gap_task, ctx.plan["consumers"]["unread"])
         text = f"{format_count(len(tasks), 'is', 'are')} left for people"
         return Verified((ok("consumers", text),), task_outputs(ctx, tasks))
 

@@ -13,7 +13,6 @@ from drengine.actions.key_use.stopped_instances import (
     remedy_for_stopped,
     revalidate_instance_command,
 )
-from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.task_outputs import task_outputs
 from drengine.model.addresses import NamedHsm
 from drengine.model.canonical import Json
@@ -179,7 +178,7 @@ def revalidate_command(server: Consumer) -> str:
 
 
 def list_failed_switch(
-    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str
+    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str, region: str = ""
 ) -> dict[str, Json]:
     """Return step outputs with the manual task for a consumer that the run has failed to switch.
 
@@ -188,9 +187,10 @@ def list_failed_switch(
     Parameters:
         problem: why the consumer has no key; Azure's response if the switch was refused.
         manual_command: the command that gives the consumer its key.
+        region: the target HSM's primary region; empty if it isn't known.
     """
     title = f"the {kind_of(consumer.type).singular} {consumer.name}"
-    advice = _advise_after_refusal(ctx, consumer, problem, manual_command)
+    advice = _advise_after_refusal(ctx, consumer, problem, manual_command, region)
     task = ManualTask(
         task_id("failed-switch", ctx.root, consumer.id),
         f"owner of {consumer.name}",
@@ -232,24 +232,24 @@ def failback_command(
 
 
 def _advise_after_refusal(
-    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str
+    ctx: StepContext, consumer: Consumer, problem: str, manual_command: str, region: str
 ) -> _NextStep:
     """Return the next step after a failed switch.
 
     `manual_command` is advised if someone with more permissions can run it, or once the cause is
     removed. If Azure needs the key at its old address, the advice is a failback to the old name.
+    That stays in the target's `region`, because the old HSM's region may be lost.
     """
     refused = [step for step in ctx.by_action.values() if step.status is StepStatus.SKIPPED]
     if any(step.last_code in _NO_PERMISSION for step in refused):
         text = "The operator lacks that permission. Someone who has it must run"
         return _NextStep(text, manual_command)
     if _needs_old_address(ctx, consumer, problem):
-        lost = inventory_if_any(ctx).get("hsm") or {}
         failback = failback_command(
             ctx.target.name,
             ctx.source.name,
             resource_group=str(ctx.inputs.get("resource_group") or consumer.resource_group),
-            location=str(lost.get("location") or consumer.location),
+            location=region or consumer.location,
             run_class=ctx.run_class,
         )
         text = (

@@ -22,6 +22,7 @@ from drengine.actions.consumers.find import key_on
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy, list_failed_switch, revalidate_command
 from drengine.actions.hsm.grants import grant_command
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import warn_of_stopped_rotation
@@ -41,6 +42,7 @@ from drengine.model.database_status import is_inaccessible
 from drengine.model.findings import BRIEF, block, format_count, ok, warn
 from drengine.model.follow_up import CONSUMERS
 from drengine.model.gather import gather
+from drengine.model.ids import region_key
 from drengine.model.key_state import Cause, HasKey, KeyState
 from drengine.model.key_users import key_and_version
 from drengine.model.tasks import ManualTask, task_id
@@ -338,7 +340,7 @@ class ProveConsumer(ReadAction):
         lacks = "has no key" if state.answer is HasKey.NO else "may have no key"
         brief = f"{consumer.name} {lacks}: {state.reason}. See: drengine actions list"
         finding = warn("consumer", f"{consumer.name}: {problem}", **{BRIEF: brief})
-        return Verified((finding,), _task_outputs(ctx, state, problem), evidence)
+        return Verified((finding,), await _task_outputs(ctx, state, problem), evidence)
 
     def manual(self, ctx: StepContext) -> str:
         return command("az resource show --ids {}", _consumer(ctx).id)
@@ -362,11 +364,13 @@ def _describe_problem(ctx: StepContext, state: KeyState) -> str:
     return state.reason.rstrip(".")
 
 
-def _task_outputs(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
+async def _task_outputs(ctx: StepContext, state: KeyState, problem: str) -> JsonObject:
     """Return the step outputs with the task for a consumer that lacks its key, or may lack it."""
     consumer = _consumer(ctx)
     if state.cause is Cause.ON_LOST_HSM:
-        return list_failed_switch(ctx, consumer, problem, REPOINT.manual(ctx))
+        target, _ = await try_read(ctx.cloud.hsms.find(ctx.target.name))
+        region = region_key(target.location) if target else ""
+        return list_failed_switch(ctx, consumer, problem, REPOINT.manual(ctx), region)
     if state.cause is Cause.INACCESSIBLE and not state.has_no_own_role:
         return list_failed_switch(ctx, consumer, problem, REVALIDATE.manual(ctx))
 

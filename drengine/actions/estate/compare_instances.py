@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -56,8 +57,11 @@ from drengine.model.inventory import InstanceEntry, objects_in
 from drengine.model.key_state import Cause, KeyState, apply_validation
 from drengine.model.key_validation import advise_on_failure
 from drengine.model.resources import Change, ConsumerChange, Next
+from drengine.model.tasks import ManualTask
 from drengine.rules.dropping import format_reasons
 from drengine.shell import command
+
+_WRITTEN_OFF: Final = "the recovery wrote its instance off"
 
 
 async def instance_key_changes(ctx: StepContext) -> list[Change]:
@@ -321,7 +325,7 @@ async def _database_changes(
     why_unread = ""
     is_written_off = is_among(instance, written_off)
     if is_written_off:
-        why_unread = "the recovery wrote its instance off"
+        why_unread = _WRITTEN_OFF
     else:
         try:
             for listed in await ctx.cloud.sql.databases(instance):
@@ -338,6 +342,9 @@ async def _database_changes(
             title = f"the databases of {short_name(instance)}"
             return [Change(instance, title, DATABASE_OWNER, Next.PEOPLE, why=why_unread)]
 
+    partner = _find_working_partner(ctx, instance, written_off) if is_written_off else ""
+    on_partner = await _list_online_databases(ctx, partner) if partner else set()
+
     changes = []
     for name in map(str, names.values()):
         database = present.get(name.lower()) or Database(name, NOT_LISTED)
@@ -346,6 +353,8 @@ async def _database_changes(
         change = Change(f"{instance}/databases/{name}", title, DATABASE_OWNER, Next.NOTHING)
         if why := why_out_of_service(ctx, instance, database):
             change = replace(change, why=f"it is {status}, and {why}", is_counted=False)
+        elif name.lower() in on_partner:
+            change = _as_lost_copy(change, name, instance, partner)
         elif not is_online(status):
             change = replace(change, commands=(list_command(instance),))
             if change.id.lower() in reseeded:
@@ -354,3 +363,43 @@ async def _database_changes(
                 change = replace(change, next=Next.PEOPLE, why=why_unread or f"it is {status}")
         changes.append(change)
     return changes
+
+
+def _find_working_partner(ctx: StepContext, instance: str, written_off: Sequence[str]) -> str:
+    """Return the id of an instance's failover partner; empty if it has none, or that is lost."""
+    for pair in map(Pair.from_json, ctx.plan["reseed"]["recorded"]):
+        for member, partner in ((pair.primary, pair.secondary), (pair.secondary, pair.primary)):
+            if is_same_id(member, instance) and not is_among(partner, written_off):
+                return partner
+    return ""
+
+
+async def _list_online_databases(ctx: StepContext, instance: str) -> set[str]:
+    """Return the lower-case names of an instance's online databases; none if it can't be read."""
+    try:
+        databases = await ctx.cloud.sql.databases(instance)
+    except AzureError:
+        return set()  # the comparison of that instance reports the error
+    return {database.name.lower() for database in databases if is_online(database.status)}
+
+
+def _as_lost_copy(change: Change, name: str, instance: str, partner: str) -> Change:
+    """Return the change for a lost instance's database that is online on its `partner`.
+
+    It counts as missing, but a restore would only create an older duplicate.
+    """
+    title = f"the copy of the database {name} on {short_name(instance)}"
+    online = f"the database is online on its partner {short_name(partner)}"
+    text = (
+        f"{title} is missing ({_WRITTEN_OFF}), but {online}, so don't restore it. Once the failover"
+        " group has two working instances again, check that both have the database"
+    )
+    list_databases = list_command(partner)
+    return replace(
+        change,
+        title=title,
+        next=Next.PEOPLE,
+        why=f"{_WRITTEN_OFF}; {online}",
+        commands=(list_databases,),
+        task=ManualTask("", DATABASE_OWNER, text, list_databases, ". To list the databases"),
+    )

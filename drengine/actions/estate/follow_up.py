@@ -407,14 +407,13 @@ def _describe_missing(change: Change) -> str:
 
 
 def _restore_task(kind: str, change: Change) -> ManualTask:
-    """Return the manual task that restores a missing item."""
+    """Return the manual task for a missing item; by default, that is to restore it."""
     commands = join_commands([change])
-    return ManualTask(
+    restore = ManualTask("", change.team, f"restore {_describe_missing(change)}", commands)
+    return replace(
+        change.task or restore,
         # Without a resource, there is something to create, or else something to compare.
-        task_id("restore", kind, change.id or bool(commands)),
-        change.team,
-        f"restore {_describe_missing(change)}",
-        commands,
+        id=task_id("restore", kind, change.id or bool(commands)),
         kinds=(kind,),
         resource=change.id,
         repeats_switch=isinstance(change, ConsumerChange) and change.has_failed_switch,

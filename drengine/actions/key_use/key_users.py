@@ -82,6 +82,7 @@ async def find_users(
         only_likely: if the HSM is gone and there are many instances, skip those whose protector is
             somewhere else. `quick` implies it. A guard or a verdict must not use it.
         skipped: names or ids of instances that are not asked, because their region is lost.
+            Their identities are taken from the inventory. A guard must not skip any.
     """
     hsm = NamedHsm(hsm_name, where.hsm_suffix)
     inventory = inventory or {}
@@ -134,6 +135,9 @@ async def find_users(
     )
     principals = [principal for instance in listed for principal in instance.principals]
     principals += [principal for consumer in consumers for principal in consumer.principals]
+    for record in inventory.get("instances") or ():
+        if is_among(record["id"], skipped):  # no list shows the instances of a lost region
+            principals += record.get("principals") or ()
     return KeyUsers(
         consumers=consumers,
         subscriptions=searched,

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from support.fake_reads import context, target
 
-from drengine.actions.consumers.find import discover_consumers
+from drengine.actions.consumers.find import LIST_MANUAL_SWITCHES, discover_consumers
 from drengine.actions.estate.put_back import KINDS
 from drengine.actions.inventory.read_settings import read_settings
+from drengine.actions.key_use.key_users import gap_task
 from drengine.errors import AzureError, NotAuthorized
 from drengine.model.cloud import Consumer, Database, KeyVersion, RoleAssignment
 from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
@@ -146,6 +147,15 @@ def test_disks_in_another_region_and_a_failed_search_are_left_to_people():
     assert (far.next, gap.next) == (Next.PEOPLE, Next.PEOPLE)
     assert far.why.startswith("it needs an HSM in westeurope")
     assert gap.why == "not searched: Resource Graph answered 403"
+    assert gap.task == gap_task("Resource Graph answered 403")
+
+
+def test_a_scope_that_the_plan_could_not_search_has_the_task_that_a_later_search_leaves():
+    gap = "Resource Graph answered 403"
+    ctx = context(None)
+    ctx = replace(ctx, plan={**ctx.plan, "consumers": {"people": [], "unread": [gap]}})
+    outputs = asyncio.run(LIST_MANUAL_SWITCHES.verify(ctx)).outputs
+    assert outputs["work_left"] == [gap_task(gap, "its subject").sentence]
 
 
 def test_after_an_undelete_nothing_is_switched():

@@ -260,3 +260,10 @@ def test_an_instance_counts_that_is_on_an_hsm_which_only_earlier_recoveries_name
     estate.plan = {"lineage": lineage}
     assert counted(estate.verified()) == (1, 2)
     assert without_key(estate.verified()) == {"missed": True}
+
+
+def test_the_identity_of_an_unlisted_instance_that_was_written_off_is_known_from_the_inventory():
+    lost = {"id": f"{MI}/mi-lost", "name": "mi-lost", "principals": ["p-lost"]}
+    estate = Estate({"mi-a": NEW}, principals=("p-lost", "p-app"), inventory={"instances": [lost]})
+    (gap,) = estate.verified(written_off=["mi-lost"]).evidence["gaps"]
+    assert gap.startswith("principal p-app ")

@@ -311,7 +311,17 @@ def test_a_group_with_an_instance_that_was_written_off_is_missing_with_that_reas
     group, *databases = (one.why for one in missing(ctx))
     assert group.startswith("the recovery wrote b off, so the group needs a new partner")
     assert f"az sql mi create --dns-zone-partner {A}" in group
-    assert databases == ["the recovery wrote its instance off"] * 2
+    online = "the recovery wrote its instance off; the database is online on its partner a"
+    assert databases == [online] * 2
+
+
+def test_only_a_database_that_is_not_online_on_the_partner_is_to_be_restored():
+    azure = Azure(is_b_lost=True, on_a=ORIGINALS[:1])
+    by_id = {change.id: change for change in missing(planned(azure, written_off_instances=["b"]))}
+    copy, only_one = by_id[f"{B}/databases/hr"], by_id[f"{B}/databases/orders"]
+    assert "don't restore it" in copy.task.text
+    assert "--mi a " in copy.task.command
+    assert (only_one.task, only_one.why) == (None, "the recovery wrote its instance off")
 
 
 @pytest.mark.parametrize(("state", "count"), [("SUSPENDED", 3), ("CATCH_UP", 0)])

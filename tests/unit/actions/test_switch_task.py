@@ -20,11 +20,11 @@ ACCOUNT: Any = SimpleNamespace(
 BY_HAND = "az storage account update"
 
 
-def task_after(code: str, response: str) -> ManualTask:
+def task_after(code: str, response: str, region: str = "") -> ManualTask:
     switch = SimpleNamespace(status=StepStatus.SKIPPED, last_code=code)
     ctx = context(None, by_action={"consumer.repoint": switch})
     ctx = replace(ctx, inputs={**ctx.inputs, "resource_group": "keys"})
-    outputs: Any = list_failed_switch(ctx, ACCOUNT, response, BY_HAND)
+    outputs: Any = list_failed_switch(ctx, ACCOUNT, response, BY_HAND, region)
     (task,) = tasks_in(outputs)
     assert outputs[TASK_KINDS] == {task_key(task.sentence): "consumers"}
     assert (task.resource, task.hsm) == ("/st-data", "target")
@@ -48,6 +48,12 @@ def test_a_consumer_that_needs_the_old_address_gets_the_failback_to_the_old_name
         "location=westeurope",
     }
     assert {"mhsm-failback", *inputs} <= set(commands.split())
+
+
+def test_the_failback_stays_in_the_region_of_the_new_hsm():
+    response = "The request url https://source.managedhsm.azure.net/keys/k is not found"
+    task = task_after("HttpResourceNotFound", response, "northeurope")
+    assert "location=northeurope" in task.command.split()
 
 
 def test_the_task_of_a_consumer_without_its_key_comes_first():
