@@ -43,6 +43,10 @@ from drengine.model.times import utc_text
 from drengine.runbook.input_types import MistypedInput, typed_value
 
 _NOT_FOUND: Final = 404
+_OUTAGE_HINT: Final = (
+    "No inventory was taken. Try again later. If only the list of HSMs fails, give --hsm the HSM's"
+    " resource id."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,9 +133,14 @@ def write_inventory(
     container_url = _normalize_container_url(request.container_url)
     domain = _read_domain_entry(request.sd_file, hsm) if request.sd_file else None
     previous = previous or _find_previous(home, hsm, request.out)
-    doc, notes = run_in_loop(
-        _read_from_azure(home, hsm, domain, container_url, previous, sign_in, reporter)
-    )
+    try:
+        doc, notes = run_in_loop(
+            _read_from_azure(home, request.hsm, domain, container_url, previous, sign_in, reporter)
+        )
+    except AzureError as error:
+        if error.transient and not error.hint:
+            error.hint = _OUTAGE_HINT
+        raise
     # Warn of the scopes that weren't checked, and of entries copied from the previous inventory.
     notes += [*doc["gaps"], *describe_kept(doc)]
     if container_url and not doc[BACKUP_CONTAINER]["listed"]:
@@ -170,7 +179,7 @@ def _read_domain_entry(path: Path, hsm: str) -> SecurityDomainEntry:
 
 async def _read_from_azure(
     home: Home,
-    hsm: str,
+    name_or_id: str,
     domain: SecurityDomainEntry | None,
     container_url: str,
     previous: Inventory,
@@ -184,10 +193,17 @@ async def _read_from_azure(
     Raises:
         InputError: there is no container at `container_url`.
     """
+    hsm = hsm_name(name_or_id)
     read_problems: Notes = {}
     async with (
         signed_in(
-            home, sign_in, reporter, inventory=previous, hsms=[hsm], outage_seconds=120
+            home,
+            sign_in,
+            reporter,
+            inventory=previous,
+            signed_ids=[name_or_id],
+            hsms=[hsm],
+            outage_seconds=120,
         ) as session,
         reporter.reading(f"reading {hsm} and its databases"),
         _cancel_other_tasks_on_error(),

@@ -142,12 +142,14 @@ def with_azure(setup: Setup, draft: KitDraft, kit: Kit) -> KitDraft:
         **{**production_hsm_and_storage(kit).storage, **config.changes_from(kit.content.config)},
     )
     try:
-        survey = find.active_hsms(setup)
-        hsm = find.named_hsm(survey, kit.edits.get("hsm") or production_hsm_name(kit))
+        name = hsm_name((kit.edits.get("hsm") or production_hsm_name(kit)).strip())
+        previous = previous_inventory(kit, name)
+        survey = find.active_hsms(setup, name, previous)
+        hsm = find.named_hsm(survey, name)
         config = find.with_hsm(config, hsm, survey.live)
         config = replace(config, standby=kit.edits.get("standby", config.standby))
         draft = replace(draft, content=replace(draft.content, config=config))
-        return with_inventory(setup, draft, hsm, previous_inventory(kit, hsm.name))
+        return with_inventory(setup, draft, hsm, previous)
     except (AzureError, InputError) as error:
         if "hsm" in kit.edits:
             raise

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar, cast
@@ -29,32 +30,52 @@ from drengine.model.standby import StandbyState, standby_of, standbys_for
 T = TypeVar("T")
 
 
-def read_azure(setup: Setup, what: str, work: Callable[[SignedIn], Awaitable[T]]) -> T:
+def read_azure(
+    setup: Setup,
+    what: str,
+    work: Callable[[SignedIn], Awaitable[T]],
+    inventory: Inventory | None = None,
+) -> T:
     """Run `work` in a read-only Azure session, and return its result.
 
-    Each call has its own session, because `init` asks questions between its reads.
+    Each call has its own session, because `init` asks questions between its reads. The HSMs in
+    `inventory` are read by their ids.
     """
 
     async def sign_in_and_work() -> T:
-        signing_in = signed_in(setup.home, setup.sign_in, setup.reporter, only_reads=True)
+        signing_in = signed_in(
+            setup.home, setup.sign_in, setup.reporter, only_reads=True, inventory=inventory
+        )
         async with signing_in as session, setup.reporter.reading(what):
             return await work(session)
 
     return run_in_loop(sign_in_and_work())
 
 
-def active_hsms(setup: Setup) -> HsmSurvey:
-    """Return the activated HSMs of every readable subscription, and warn of unchecked scopes."""
+def active_hsms(setup: Setup, wanted: str = "", inventory: Inventory | None = None) -> HsmSurvey:
+    """Return the activated HSMs of every readable subscription, and warn of unchecked scopes.
+
+    Parameters:
+        wanted: the name of an HSM that is read by its id if a list fails, as during the outage of
+            any region that has an HSM.
+        inventory: its last inventory, which has that id.
+    """
 
     async def list_active(session: SignedIn) -> HsmSurvey:
         survey = await session.cloud.hsms.survey()
         # `gaps` has the error of each scope that couldn't be searched.
         for error in survey.gaps.values():
             setup.warn(f"Not searched for HSMs: {gap_text(error)}")
-        active = [hsm for hsm in survey.live if hsm.activation_status == "Active"]
+        live = list(survey.live)
+        has_outage = any(error.transient for error in survey.gaps.values())
+        if wanted and has_outage and find_named(live, wanted) is None:
+            with suppress(AzureError):  # `named_hsm` reports that the search is incomplete
+                unlisted = await session.cloud.hsms.find(wanted)
+                live += [unlisted] if unlisted else []
+        active = [hsm for hsm in live if hsm.activation_status == "Active"]
         return replace(survey, live=active)
 
-    return read_azure(setup, "searching for Managed HSMs", list_active)
+    return read_azure(setup, "searching for Managed HSMs", list_active, inventory)
 
 
 def is_standby(hsm: HsmResource) -> bool:
