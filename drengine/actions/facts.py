@@ -15,7 +15,7 @@ from drengine.actions.hsm.grants import planned_groups
 from drengine.actions.hsm.network import needs_endpoint
 from drengine.actions.hsm.security_domain import unstable_key
 from drengine.actions.key_use.instances import read_roles, roles_for_writes
-from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
+from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm, resource_group_exists
 from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
 from drengine.actions.lookup.planned_backup import backup_folder_of
 from drengine.actions.lookup.storage import (
@@ -193,7 +193,7 @@ async def observe_target_place(ctx: StepContext) -> dict[str, Any]:
     group = str(ctx.inputs["resource_group"])
     offer, read_error = await try_read(ctx.cloud.subscription.hsm_offer())
     usable = offer is None or offer.is_usable
-    exists = await ctx.cloud.hsms.has_group(group) if usable else None
+    exists = await resource_group_exists(ctx, group) if usable else None
     return {
         "group": group,
         "exists": exists,

@@ -45,9 +45,7 @@ from drengine.model.findings import Findings
 from drengine.model.ids import is_same_id
 from drengine.model.inventory import Inventory
 from drengine.model.known_estate import know_estate
-from drengine.model.known_inputs import KNOWN_INPUTS
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.runbook import Runbook
 from drengine.model.secret import USER_DELEGATION
 from drengine.model.silence import Silence
 from drengine.shell import command
@@ -212,7 +210,8 @@ async def signed_in(
         loads: modules to import in the background during the first long operation.
         inputs: the runbook's inputs; their HSMs are searched in all readable subscriptions.
         inventory, signed_ids: the HSMs in them are read by their ids, without a search.
-        silence: limits how long reads hang, if something is declared lost or `is_urgent` is set.
+        silence: limits how long reads hang, if something is declared lost or `is_urgent` is set,
+            and in the daily check of an HSM with two regions.
         hsms: names of further HSMs to find.
         standbys_of: the HSM whose standbys are found, too; an empty name means every HSM.
         outage_seconds, manager_outage_seconds: how long a read waits in total for a network that
@@ -240,8 +239,10 @@ async def signed_in(
         subscription=session.subscription,
         signed_ids=signed_ids,
     )
-    if silence is not None and (is_urgent or estate.lost_hsm or estate.lost_region):
+    expects_outage = is_urgent or estate.lost_hsm or estate.lost_region or estate.checked_hsm
+    if silence is not None and expects_outage:
         silence.lost_region = estate.lost_region
+        silence.hsm_region = estate.hsm_region
         silence.locate(estate.regions)
         session.transport.silence = silence
     other_subscription_ids = other_subscriptions(inputs or {}, session.subscription)
@@ -293,22 +294,6 @@ def _hsm_names(inputs: Mapping[str, Json]) -> list[str]:
         input_names.append("target_hsm")
     hsms = (inputs.get(name) for name in input_names)
     return [hsm for hsm in hsms if isinstance(hsm, str)]
-
-
-def with_stated_loss(runbook: Runbook, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
-    """Return the inputs with what a person states as lost by choosing this runbook.
-
-    A failover names a lost region. A takeover or a catch-up is only for a lost source HSM.
-    The result also has the standard name of each input that the runbook has renamed.
-    """
-    own_names = {standard: runbook.name_of(standard) for standard in KNOWN_INPUTS}
-    renamed = {standard: inputs[own] for standard, own in own_names.items() if own in inputs}
-    inputs = {**renamed, **inputs}
-    if any(discovery.source == "region.lost" for discovery in runbook.discovery):
-        return {**inputs, "lost_region": inputs.get("region")}
-    if any(step.gate and "standby-needed" in step.gate.rules for step in runbook.steps):
-        return {**inputs, "written_off": inputs.get("source_hsm")}
-    return inputs
 
 
 def inventory_in(inputs: Mapping[str, Json], store: JournalStore) -> Inventory:

@@ -57,7 +57,10 @@ class ArmDocuments:
             AzureError: the service refused, or could not be reached.
         """
         url = self.url(path, version)
-        return await self.pipeline.read(what, lambda: self._fetch(url, question), by_post=True)
+        body = await self.pipeline.read(what, lambda: self._fetch(url, question), by_post=True)
+        if isinstance(body.get("data"), list):  # the rows of a Resource Graph query
+            self._note_regions(body["data"])
+        return body
 
     async def start_test(
         self, what: str, path: str, version: str, question: JsonObject

@@ -57,7 +57,7 @@ class AzureCloud:
         self.identity = session
         documents = ArmDocuments(self._pipeline, self._resource_manager)
         tenant = Tenant(documents, session.subscription, others)
-        self.hsms = self._hsms = ArmHsms(documents, tenant)
+        self.hsms = self._hsms = ArmHsms(documents, tenant, self.hsm)
         self.subscription = ArmSubscription(documents, tenant)
         self.vaults = KeyVaults(documents, session.subscription)
         self.consumers = ArmConsumers(documents, tenant)

@@ -16,6 +16,7 @@ from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import conflicts_as_transient
+from drengine.azure.ports import HsmData
 from drengine.azure.tenant import ALL_SUBSCRIPTIONS, Tenant
 from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.model.canonical import JsonObject
@@ -38,7 +39,6 @@ from drengine.model.standby import OF_TAG
 T = TypeVar("T")
 
 API_VERSION: Final = "2026-05-15"
-_GROUP_API: Final = "2021-04-01"
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
 _TOO_MANY: Final = 429
@@ -56,6 +56,12 @@ _READER_ROLE_HINT: Final = (
     "The role Reader on its subscription would settle that; it has the permissions"
     " Microsoft.KeyVault/managedHSMs/read and Microsoft.KeyVault/deletedManagedHsms/read"
 )
+
+_LOST_REGION_HINT: Final = (
+    "If its region is lost and you can't wait for it, run 'drengine recover'. If you plan a rebuild"
+    " yourself, state the loss with the input written_off."
+)
+_CHECK_HINT: Final = "Its keys can't be listed either. If the HSM is lost: drengine recover"
 
 _OPEN_NETWORK: Final[JsonObject] = {"bypass": "AzureServices", "defaultAction": "Allow"}
 
@@ -89,6 +95,7 @@ class _Lookup:
     Attributes:
         missing_at: the places at which Azure says that it doesn't exist.
         silence: the error of a read by id that its region didn't respond to.
+        silent_at: the places of those reads.
         errors: those of the other reads that failed.
         list_error: the one among them of a list of existing HSMs.
     """
@@ -96,6 +103,7 @@ class _Lookup:
     live: HsmResource | None = None
     missing_at: list[KnownHsm] = field(default_factory=list)
     silence: AzureError | None = None
+    silent_at: list[KnownHsm] = field(default_factory=list)
     errors: list[AzureError] = field(default_factory=list)
     list_error: AzureError | None = None
 
@@ -114,8 +122,12 @@ class _Lookup:
 class ArmHsms:
     """Implements `ports.ManagedHsms`. HSMs are listed in the subscriptions of `Tenant.listed`."""
 
-    def __init__(self, documents: ArmDocuments, tenant: Tenant) -> None:
+    def __init__(
+        self, documents: ArmDocuments, tenant: Tenant, data_plane: Callable[[str], HsmData]
+    ) -> None:
         self._documents = documents
+        self._data_plane = data_plane
+        self._ids_seen_missing: set[str] = set()
         self._tenant = tenant
         self.places = HsmLocator(tenant, self._list_names)
         self._subscription = tenant.own
@@ -125,27 +137,63 @@ class ArmHsms:
         try:
             return await self._read(resource_group, name)
         except AzureError as error:
-            recorded = self._stand_in(name) if _is_silence(error) else None
+            hsm_id = unquote(self._path(resource_group, name))
+            places = [place for place in self.places.of(name) if is_same_id(place.id, hsm_id)]
+            recorded = await self._stand_in(name, places) if _is_silence(error) else None
             if recorded is None:
-                raise
-            if not is_same_id(recorded.id, unquote(self._path(resource_group, name))):
                 raise
             return recorded
 
     async def _read(self, resource_group: str, name: str) -> HsmResource | None:
         what = f"reading the Managed HSM {name}"
         path = self._path(resource_group, name)
-        doc = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
-        return None if doc is None else self._parse_hsm(doc)
-
-    def _stand_in(self, name: str) -> RecordedHsm | None:
-        """Return an HSM as its inventory has it, but only if a person has declared it lost."""
-        if not self.places.is_declared_lost(name):
+        hsm_id = unquote(path).lower()
+        try:
+            doc = await self._documents.find(what, path, API_VERSION, absent=_ABSENT)
+        except AzureError as error:
+            self._note_read(name, hsm_id, has_responded=not _is_silence(error))
+            raise
+        self._note_read(name, hsm_id, has_responded=True)
+        if doc is None:
+            self._ids_seen_missing.add(hsm_id)
             return None
+        return self._parse_hsm(doc)
+
+    def _note_read(self, name: str, hsm_id: str, *, has_responded: bool) -> None:
+        """Report a read of the lost or checked HSM to `Silence`, as the state of its region."""
+        silence = self._documents.pipeline.transport.silence
+        is_watched = self.places.is_declared_lost(name) or self.places.is_checked(name)
+        if silence is None or not is_watched:
+            return
         for place in self.places.of(name):
-            if place.recorded is not None:
+            if place.region and not place.is_new and is_same_id(place.id, hsm_id):
+                silence.note_hsm_read(has_responded=has_responded)
+
+    async def _stand_in(self, name: str, silent_at: Sequence[KnownHsm]) -> RecordedHsm | None:
+        """Return an HSM as its inventory has it, in place of reads that got no response.
+
+        A person must have declared it lost, or it must be the HSM of a daily check whose second
+        region still serves it. A record never stands in for an HSM that this run creates, nor for
+        one that this session has seen missing.
+        """
+        if any(place.is_new for place in silent_at):
+            return None
+        for place in silent_at:
+            if place.recorded is None or place.id.lower() in self._ids_seen_missing:
+                continue
+            if self.places.is_declared_lost(name) or await self._still_serves(place.recorded):
                 return replace(place.recorded, resource_group=self._group_name(place.id))
         return None
+
+    async def _still_serves(self, hsm: RecordedHsm) -> bool:
+        """Return whether this is the HSM of a daily check, and its data plane responds."""
+        if not self.places.is_checked(hsm.name):
+            return False
+        try:
+            await self._data_plane(hsm.uri).ask()
+        except AzureError:
+            return False
+        return True
 
     async def find(self, name: str) -> HsmResource | None:
         """Return an existing HSM. This is the part of `trace` that doesn't ask why one is missing.
@@ -154,14 +202,21 @@ class ArmHsms:
             AzureError: its region doesn't respond, or neither its id nor a list could be read.
         """
         lookup = await self._look_up(name, self.places.of(name))
-        if lookup.live or self.places.is_declared_lost(name):
+        if lookup.live is not None:
             return lookup.live
-        if lookup.silence is not None:
+        if lookup.silence is not None and not self._may_stay_silent(name, lookup):
             raise lookup.silence
+        if self.places.is_declared_lost(name):
+            return None
         failure = lookup.transient_error or lookup.list_error
         if failure is not None and not lookup.missing_at:
             raise failure
         return None
+
+    def _may_stay_silent(self, name: str, lookup: _Lookup) -> bool:
+        """Return whether only the lost HSM is silent, and not a new one of the same name."""
+        is_new = any(place.is_new for place in lookup.silent_at)
+        return self.places.is_declared_lost(name) and not is_new
 
     async def _look_up(self, name: str, places: Sequence[KnownHsm]) -> _Lookup:
         """Read an HSM at its known places. If it isn't there, search the list for it."""
@@ -191,14 +246,14 @@ class ArmHsms:
             except AzureError as error:
                 if _is_silence(error):
                     lookup.silence = error
+                    lookup.silent_at.append(place)
                 else:
                     lookup.note(error)
                 continue
             if lookup.live is not None:
                 return _Lookup(lookup.live)
             lookup.missing_at.append(place)
-        if lookup.silence is not None:
-            lookup.live = self._stand_in(name)
+        lookup.live = await self._stand_in(name, lookup.silent_at)
         return lookup
 
     async def all(self) -> Sequence[HsmResource]:
@@ -251,12 +306,7 @@ class ArmHsms:
         except AzureError as error:
             if error.status == _NOT_FOUND and error.service_code == _NO_GROUP:
                 return False
-            if not _is_silence(error):
-                raise
-            # The list needs the region of each HSM in the group. The group itself doesn't.
-            path = quote(group_id(self._subscription, resource_group))
-            what = f"reading the resource group {resource_group}"
-            return await self._documents.find(what, path, _GROUP_API, absent=_ABSENT) is not None
+            raise
         return True
 
     async def deleted(self) -> Sequence[DeletedHsm]:
@@ -299,7 +349,7 @@ class ArmHsms:
             return HsmTrace(live=lookup.live, is_silent=lookup.silence is not None)
         if lookup.silence is not None:
             # Neither a list nor the name check shows what a region holds that doesn't respond.
-            return self._trace_silence(name, lookup.silence)
+            return self._trace_silence(name, lookup, lookup.silence)
 
         deleted, is_missing = await self._read_deleted(name, lookup)
         if deleted is not None:
@@ -326,15 +376,13 @@ class ArmHsms:
         hsm_id = next((place.id for place in places if place.region), resource_id)
         return await self._search_tenant(name, hsm_id, is_available=is_available, is_gone=is_gone)
 
-    def _trace_silence(self, name: str, error: AzureError) -> HsmTrace:
+    def _trace_silence(self, name: str, lookup: _Lookup, error: AzureError) -> HsmTrace:
         """Return the trace of an HSM whose region doesn't respond, and that has no stand-in."""
         why = f"its region doesn't respond ({gap_text(error)})"
-        if self.places.is_declared_lost(name):
+        if self._may_stay_silent(name, lookup):
             return HsmTrace(why_unknown=why, is_silent=True)
-        error.hint = error.hint or (
-            "If its region is lost and you can't wait for it, state that with the input"
-            " written_off, or answer the question of 'drengine recover'."
-        )
+        if not error.hint and not self.places.is_declared_lost(name):
+            error.hint = _CHECK_HINT if self.places.is_checked(name) else _LOST_REGION_HINT
         return HsmTrace(why_unknown=why, is_silent=True, failure=error)
 
     async def _read_deleted(self, name: str, lookup: _Lookup) -> tuple[DeletedHsm | None, bool]:
@@ -550,11 +598,13 @@ class HsmLocator:
         self._searching = asyncio.Lock()
         self._known: list[KnownHsm] = []
         self._lost_hsm = ""
+        self._checked_hsm = ""
 
     def know(self, estate: KnownEstate) -> None:
         """Remember where an estate's HSMs are, and which of them a person has declared lost."""
         self._known += estate.hsms
         self._lost_hsm = estate.lost_hsm
+        self._checked_hsm = estate.checked_hsm
 
     @property
     def names(self) -> set[str]:
@@ -569,13 +619,20 @@ class HsmLocator:
                 continue
             earlier = by_id.get(place.id.lower(), place)
             by_id[place.id.lower()] = KnownHsm(
-                earlier.id, earlier.region or place.region, earlier.recorded or place.recorded
+                earlier.id,
+                earlier.region or place.region,
+                earlier.recorded or place.recorded,
+                is_new=earlier.is_new or place.is_new,
             )
         return list(by_id.values())
 
     def is_declared_lost(self, name: str) -> bool:
         """Return whether a person has stated that an HSM, or its region, is lost."""
         return bool(name) and name.lower() == self._lost_hsm
+
+    def is_checked(self, name: str) -> bool:
+        """Return whether an HSM has a second region, and this session is its daily check."""
+        return bool(name) and name.lower() == self._checked_hsm
 
     def _remember(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """Keep the ids that Resource Graph shows: it still responds when a region doesn't."""

@@ -256,12 +256,12 @@ class Pipeline:
                 return output
 
     def _fails_with_lost_region(self, error: AzureError) -> bool:
-        """Return whether a server error may come from a region that a person has declared lost.
+        """Return whether a server error may come from a region that is known to be down.
 
         A recovery repeats such a read dozens of times. Only the first time is worth its retries.
         """
         silence = self.transport.silence
-        return bool(silence and silence.lost_region) and (error.status or 0) >= _FAULTS
+        return bool(silence and silence.down_region) and (error.status or 0) >= _FAULTS
 
     async def find(
         self, what: str, call: Callable[[], Awaitable[T]], *, absent: Collection[str]

@@ -62,6 +62,7 @@ TOTAL_SECONDS: Final = 120.0
 _MAX_HEADER_BYTES: Final = 64 * 1024  # signed status URLs of the resource manager are long
 _VERSION_REFUSALS: Final = frozenset({400, 404})
 _UNAUTHORIZED: Final = 401
+_NOT_FOUND: Final = 404
 _TOO_MANY: Final = 429
 _FAULTS: Final = 500
 _PROXY_REFUSALS: Final = frozenset({403, 407, 502, 503, 504})
@@ -318,7 +319,7 @@ class SharedTransport(AsyncHttpTransport[Any, Any]):
                     raise _no_response_error(host) from None
             raise
         if flight.status < _FAULTS:  # a gateway sends a 5xx in place of a region that is down
-            silence.note_response(target)
+            silence.note_response(target, is_found=flight.status != _NOT_FOUND)
         return response
 
     def _target_of(self, host: str, flight: Flight) -> ReadTarget | None:

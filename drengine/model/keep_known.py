@@ -110,6 +110,7 @@ def keep_known(inventory: Inventory, previous: Inventory, unread: Collection[str
         all(database.get("retention") is not None for database in databases) or None
     )
     if _hsm_name(previous) == _hsm_name(inventory):
+        merge.note_kept_hsm()
         merged |= merge.members_of_hsm(inventory)
         merged |= merge.backups(inventory)
         merged["standbys"] = merge.resources(inventory["standbys"], previous.get("standbys"))
@@ -241,6 +242,8 @@ def _describe_value(owner: str, parts: Collection[str]) -> str:
         owner: a resource id, or the name of a member of the inventory.
         parts: the parts of that resource; an empty one stands for the whole resource.
     """
+    if owner == "hsm":
+        return "the HSM's resource"
     if not owner.startswith("/"):
         return owner.replace("_", " ")
     name = owner.rpartition("/")[2]
@@ -283,6 +286,11 @@ class _Merge:
         for part, read_at in previously_kept.items():
             if part != path and _contains(path, part):
                 self.kept[part] = read_at
+
+    def note_kept_hsm(self) -> None:
+        """Note when the member `hsm` was last read, if the previous inventory has supplied it."""
+        if "hsm" in self._unread:
+            self._record_kept("hsm")
 
     def resources(
         self, entries: Sequence[_Resource], previous: Sequence[_Resource] | None

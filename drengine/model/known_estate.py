@@ -15,6 +15,11 @@ from drengine.model.cloud import HsmResource
 from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.model.inventory import Inventory
 
+CREATES_TARGET: Final = "run.creates_target"
+IS_DAILY_CHECK: Final = "run.is_daily_check"
+FAILED_OVER_FROM: Final = "run.failed_over_from"
+"""What a runbook implies, next to its inputs. The last is the region that a failover left."""
+
 _HSM_ID: Final = re.compile(
     r"/subscriptions/[^/]+/resourceGroups/[^/]+/providers/Microsoft\.KeyVault/managedHSMs/[^/]+",
     re.IGNORECASE,
@@ -33,11 +38,13 @@ class KnownHsm:
     Attributes:
         region: its primary region; empty if that isn't known.
         recorded: what the inventory has of it, if the inventory is its own.
+        is_new: the run creates it, so no record of an earlier HSM describes it.
     """
 
     id: str
     region: str = ""
     recorded: RecordedHsm | None = None
+    is_new: bool = False
 
     @property
     def name(self) -> str:
@@ -53,13 +60,17 @@ class KnownEstate:
         hsms: one name may have several entries, as when an HSM is rebuilt under its old name.
         regions: lower-case resource id or host name -> its region.
         lost_hsm: the lower-case name of the HSM that a person has declared lost; or empty.
-        lost_region: the region that a person has named, or that of `lost_hsm`; or empty.
+        lost_region: the region that a person has named as lost; or empty.
+        checked_hsm: the lower-case name of the HSM of a daily check, if it has a second region.
+        hsm_region: the recorded primary region of `lost_hsm` or `checked_hsm`; or empty.
     """
 
     hsms: tuple[KnownHsm, ...] = ()
     regions: Mapping[str, str] = field(default_factory=dict)
     lost_hsm: str = ""
     lost_region: str = ""
+    checked_hsm: str = ""
+    hsm_region: str = ""
 
 
 def know_estate(
@@ -72,6 +83,7 @@ def know_estate(
     """Return what a run's inputs, its inventory and the kit say about where things are.
 
     Parameters:
+        inputs: with the entries that `with_stated_loss` adds.
         subscription: the session's, which has the input `resource_group` unless that is an id.
         signed_ids: resource ids that the kit's owners have signed. They take precedence over the
             inventory's: a 404 for another id than the signed one would prove nothing.
@@ -86,12 +98,18 @@ def know_estate(
     source = str(inputs.get("source_hsm") or "").lower()
     source_region = next((hsm.region for hsm in recorded if hsm.name.lower() == source), "")
     lost_region = region_key(str(inputs.get("lost_region") or ""))
-    is_lost = _is_source_declared_lost(inputs, source_region, lost_region)
+    own = recorded_hsm(inventory)
+    has_second_region = own is not None and own.name.lower() == source and bool(own.regions)
+    is_failed_over = has_second_region and source_region == (inputs.get(FAILED_OVER_FROM) or None)
+    is_lost = is_failed_over or _is_source_declared_lost(inputs, source_region, lost_region)
+    is_checked = has_second_region and bool(inputs.get(IS_DAILY_CHECK))
     return KnownEstate(
         hsms=(*_list_planned_hsms(inputs, subscription), *recorded, *signed),
         regions=_map_regions(inventory),
         lost_hsm=source if is_lost else "",
-        lost_region=lost_region or (source_region if is_lost else ""),
+        lost_region=lost_region,
+        checked_hsm=source if is_checked else "",
+        hsm_region=source_region if is_lost or is_checked else "",
     )
 
 
@@ -140,7 +158,7 @@ def _list_planned_hsms(inputs: Mapping[str, Any], subscription: str) -> list[Kno
     if not isinstance(name, str) or not isinstance(group, str) or not group:
         return []
     hsm_id = f"{group_id(subscription, group)}/providers/Microsoft.KeyVault/managedHSMs/{name}"
-    return [KnownHsm(hsm_id)] if is_hsm_id(hsm_id) else []
+    return [KnownHsm(hsm_id, is_new=bool(inputs.get(CREATES_TARGET)))] if is_hsm_id(hsm_id) else []
 
 
 def _list_recorded_hsms(inventory: Inventory) -> list[KnownHsm]:

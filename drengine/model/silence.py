@@ -15,11 +15,17 @@ from typing import Final
 
 from drengine.model.ids import region_key
 
-FIRST_SECONDS: Final = 14.0
+FIRST_SECONDS: Final = 10.0
 """How long a read waits while nothing suggests that its place is down."""
 
+RETRY_SECONDS: Final = 20.0
+"""How long the next read of that place waits. Azure is often slow during an incident."""
+
+LONG_RETRY_SECONDS: Final = 45.0
+"""The same if another service in its region has responded, and nothing else is silent."""
+
 SHORT_SECONDS: Final = 5.0
-"""How long it waits if its region is declared lost, or if another read has already hung."""
+"""How long a read waits if its region is lost, or may be the one that has stopped responding."""
 
 LIST_SECONDS: Final = 2.0
 PATIENCE_SECONDS: Final = 24.0
@@ -30,7 +36,7 @@ LONG_MEMORY_SECONDS: Final = 600.0
 """After this time, a silent place is tried again."""
 
 RUNNING_MEMORY_SECONDS: Final = 60.0
-"""The same in a run, for a place that it may need: any but a list or the region declared lost."""
+"""The same in a run, for a place that it may need: any but a list or a lost region."""
 
 _SCOPE: Final = r"/subscriptions/[^/]+(?:/resourcegroups/[^/]+)?/providers/(?P<service>[^/]+)"
 _IN_REGION: Final = re.compile(_SCOPE + r"/locations/(?P<region>[^/]+)/.*")
@@ -66,19 +72,37 @@ class Silence:
     Attributes:
         is_running: for a run. It waits as usual for hosts outside the lost region, because a new
             HSM or endpoint may take a while to respond.
-        lost_region: the region that a person has declared lost; or empty.
+        lost_region: the region that a person has named as lost; or empty.
+        hsm_region: the primary region of an HSM that is expected to fail; or empty. An HSM can be
+            lost while its region works, so the region counts as lost only while the HSM's read by
+            id gets no response.
     """
 
     is_running: bool = False
     lost_region: str = ""
+    hsm_region: str = ""
     first_seconds: float = FIRST_SECONDS
     short_seconds: float = SHORT_SECONDS
     _regions: dict[str, str] = field(default_factory=dict)
     _responsive: set[str] = field(default_factory=set)
     _hung_at: dict[str, float] = field(default_factory=dict)
     _silent_until: dict[str, float] = field(default_factory=dict)
+    _silent_before: set[str] = field(default_factory=set)
+    _working_regions: set[str] = field(default_factory=set)
+    _has_hsm_responded: bool | None = None
     _waited_seconds: float = 0.0
     _waited_until: float = 0.0
+
+    @property
+    def down_region(self) -> str:
+        """The region that is named as lost, or else `hsm_region` if that HSM doesn't respond."""
+        if self.lost_region:
+            return self.lost_region
+        return self.hsm_region if self._has_hsm_responded is False else ""
+
+    def note_hsm_read(self, *, has_responded: bool) -> None:
+        """Record how a read by id of the HSM in `hsm_region` has ended, after all its tries."""
+        self._has_hsm_responded = has_responded
 
     def locate(self, regions: Mapping[str, str]) -> None:
         """Remember the regions of resources, by lower-case resource id or host name."""
@@ -101,7 +125,7 @@ class Silence:
     def target_at_host(self, host: str) -> ReadTarget | None:
         """Return what a read from an HSM or a storage account depends on; None to wait as usual."""
         region = self._regions.get(host, "")
-        if self.is_running and (not region or region != self.lost_region):
+        if self.is_running and (not region or region != self.down_region):
             return None
         return ReadTarget(host, region)
 
@@ -113,15 +137,30 @@ class Silence:
             return 0.0
         if place in self._responsive:
             return None
-        is_out_of_patience = not self.is_running and self._waited_seconds >= PATIENCE_SECONDS
-        if is_out_of_patience and target.is_list and self._is_suspected(target):
-            return min(LIST_SECONDS, self.short_seconds)
-        if self._is_suspected(target) or place in self._hung_at:
-            return self.short_seconds
-        return self.first_seconds
+        if self._is_suspected(target):
+            return self._seconds_if_suspected(target, place)
+        if place not in self._hung_at and place not in self._silent_before:
+            return self.first_seconds
+        if target.region in self._working_regions and not self._silent_until:
+            return LONG_RETRY_SECONDS
+        return RETRY_SECONDS
 
-    def note_response(self, target: ReadTarget) -> None:
-        """Record that a resource has responded, and with it its service in its region."""
+    def _seconds_if_suspected(self, target: ReadTarget, place: str) -> float:
+        if place in self._silent_before:
+            return self.first_seconds  # it may be back, and slow
+        is_out_of_patience = not self.is_running and self._waited_seconds >= PATIENCE_SECONDS
+        if is_out_of_patience and target.is_list:
+            return min(LIST_SECONDS, self.short_seconds)
+        return self.short_seconds
+
+    def note_response(self, target: ReadTarget, *, is_found: bool = True) -> None:
+        """Record that a resource has responded, and with it its service in its region.
+
+        Parameters:
+            is_found: False for a 404, which Resource Manager can send without the region.
+        """
+        if is_found and target.region:
+            self._working_regions.add(target.region)
         places = {target.resource, _regional_place(target)} - {""}
         self._responsive |= places
         for place in places:
@@ -137,21 +176,28 @@ class Silence:
         self._waited_seconds += now - max(began, self._waited_until)  # parallel waits count once
         self._waited_until = now
         place = self._place_of(target)
+        if place in self._responsive:
+            return  # a read that was sent at the same time has got its response
         has_hung_before = self._hung_at.setdefault(place, now) <= began
         if has_hung_before or self._is_suspected(target):
-            self._silent_until[place] = now + self._memory_seconds(target)
+            self._mark_silent(target, now)
 
     def note_drop(self, target: ReadTarget, began: float, now: float) -> None:
         """Record that a read's connection was closed without a response.
 
-        That also happens on a healthy day, so it counts only while a region is declared lost, and
-        only the second time.
+        That also happens on a healthy day, so it counts only while a region is down or its HSM
+        hasn't responded yet, and only the second time.
         """
-        if not self.lost_region:
+        is_hsm_in_doubt = bool(self.hsm_region) and not self._has_hsm_responded
+        if not self.lost_region and not is_hsm_in_doubt:
             return
+        if self._hung_at.setdefault(self._place_of(target), now) <= began:
+            self._mark_silent(target, now)
+
+    def _mark_silent(self, target: ReadTarget, now: float) -> None:
         place = self._place_of(target)
-        if self._hung_at.setdefault(place, now) <= began:
-            self._silent_until[place] = now + self._memory_seconds(target)
+        self._silent_until[place] = now + self._memory_seconds(target)
+        self._silent_before.add(place)
 
     def _place_of(self, target: ReadTarget) -> str:
         """Return the service in the target's region, or else the resource itself.
@@ -167,11 +213,18 @@ class Silence:
         """Whether there is a reason to expect no response, and nothing suggests the opposite."""
         if self._responsive & {target.resource, _regional_place(target)}:
             return False
-        return self._is_lost_with_region(target) or bool(self._silent_until)
+        if self._is_lost_with_region(target):
+            return True
+        if not target.region:
+            return bool(self._silent_until)
+        # The region that takes over may be slow, so only silence in its own region counts.
+        if target.region in self._working_regions:
+            return False
+        return any(place.endswith(f" in {target.region}") for place in self._silent_until)
 
     def _is_lost_with_region(self, target: ReadTarget) -> bool:
-        """Whether a read needs the region that is declared lost. Any list may need it."""
-        return bool(self.lost_region) and (target.is_list or target.region == self.lost_region)
+        """Whether a read needs the region that is down. Any list may need it."""
+        return bool(self.down_region) and (target.is_list or target.region == self.down_region)
 
     def _memory_seconds(self, target: ReadTarget) -> float:
         has_responded = _regional_place(target) in self._responsive

@@ -168,6 +168,9 @@ def source_active(facts: JsonObject, ctx: RuleContext) -> Findings:
     del ctx
     source: SourceHsm = facts["source-hsm"]
     rule = "source-active"
+    if (facts.get("source-unknown") or {}).get("from_inventory"):
+        text = f"{source['name']} can't be read from Resource Manager; it was active when last read"
+        return (ok(rule, text),)
     if source["exists"] and source["activation"] == "Active":
         return (ok(rule, f"{source['name']} is active"),)
     if unknown := describe_unknown_source(facts):

@@ -79,6 +79,7 @@ from drengine.model.key_users import (
     gap_remedy,
     principal_gaps_of,
 )
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import given_object
 from drengine.model.protected import PROTECTED, protected_in
 from drengine.model.region_needs import region_findings
@@ -403,7 +404,9 @@ class CheckReadiness(ReadAction):
         findings: list[Finding] = []
         instance_rules = _INSTANCE_RULES if groups else ()
         for rule in (*_STORAGE_RULES, *instance_rules, "LOCKOUT"):
-            findings += await _check_rule(ctx, RULES[rule])
+            findings += await _check_rule(
+                ctx, RULES[rule], is_region_down=isinstance(hsm, RecordedHsm)
+            )
         findings = _without_repeated_gaps(ctx, groups, findings)
         consumers = await check_consumers(ctx, hsms)
         findings += [
@@ -447,10 +450,11 @@ class CheckReadiness(ReadAction):
         )
 
 
-async def _check_rule(ctx: StepContext, rule: Rule) -> Findings:
+async def _check_rule(ctx: StepContext, rule: Rule, *, is_region_down: bool) -> Findings:
     """Check a rule of a recovery against the production HSM, and return its problems as warnings.
 
     An error during the check is a finding too, unless it is transient or an error of the journal.
+    While the HSM's primary region is down, so is a transient one: a retry wouldn't help.
     """
     try:
         facts = {need: await _FACTS[need].read(ctx) for need in rule.needs}
@@ -458,7 +462,7 @@ async def _check_rule(ctx: StepContext, rule: Rule) -> Findings:
     except JournalError:
         raise
     except DrError as error:
-        if isinstance(error, AzureError) and error.transient:
+        if isinstance(error, AzureError) and error.transient and not is_region_down:
             raise
         return (_stopping_warning(rule.id, f"{rule.title}: {error.message}", error.hint),)
     warnings = []

@@ -23,7 +23,7 @@ from drengine.actions.action import (
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_not_current
 from drengine.actions.consumers.remedy import IF_REFUSED
 from drengine.actions.estate.compare_instances import with_validations
-from drengine.actions.estate.put_back import KINDS, survey
+from drengine.actions.estate.put_back import KINDS, survey_despite_outage
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.task_outputs import task_outputs
 from drengine.errors import AzureError, InputError
@@ -152,7 +152,8 @@ async def discover_changes(ctx: StepContext) -> PlannedChanges:
     planning_ctx = replace(
         ctx, inputs=KnownValues(values["inputs"]), plan=as_discovered(KnownValues(values["plan"]))
     )
-    surveys = dict(zip(KINDS, await each(partial(survey, planning_ctx), KINDS), strict=True))
+    results = await each(partial(survey_despite_outage, planning_ctx), KINDS)
+    surveys = dict(zip(KINDS, results, strict=True))
     compared = [(name, change) for name in KINDS for change in surveys[name].changes]
     waived_ids = accepted_ids(values.get("accept"))
     not_comparable, _ = _find_unrecorded(planning_ctx)
@@ -355,7 +356,7 @@ async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]
     raised.
     """
     try:
-        resources = await survey(ctx, kind)
+        resources = await survey_despite_outage(ctx, kind)
         why = "; ".join(resources.obstacles)
         changes = [replace(change, why=change.why or why) for change in resources.changes]
         if kind == PROTECTORS:

@@ -52,6 +52,8 @@ from drengine.actions.inventory.refusals import (
     find_known_code,
     with_unlock_commands,
 )
+from drengine.actions.key_use.key_users import affects_everything
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.permissions import check_permissions
 from drengine.actions.regions.add_region import region_changes
 from drengine.actions.sql.compare_settings import (
@@ -73,7 +75,9 @@ from drengine.model.follow_up import CONSUMERS, FAILOVER_GROUPS
 from drengine.model.gather import each
 from drengine.model.inventory import OptionalMember
 from drengine.model.key_state import Cause
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
+from drengine.model.tasks import HSM_ADMINISTRATOR
 
 _RULE: Final = "put-back"
 _PROBLEM: Final = "problem"
@@ -223,6 +227,25 @@ async def survey(ctx: StepContext, name: str) -> Survey:
     if left_out:
         changes += await left_out(ctx)
     return replace(planned, changes=changes)
+
+
+async def survey_despite_outage(ctx: StepContext, name: str) -> Survey:
+    """Return `survey`, or one manual task if it fails while the HSM's primary region is lost."""
+    try:
+        return await survey(ctx, name)
+    except AzureError as error:
+        if not await _is_from_lost_region(ctx, error):
+            raise
+        why = f"can't be read while the primary region of {ctx.target.name} is lost"
+        return Survey([Change("", KINDS[name].title, HSM_ADMINISTRATOR, Next.PEOPLE, why=why)])
+
+
+async def _is_from_lost_region(ctx: StepContext, error: AzureError) -> bool:
+    """Return whether a read has failed while the region that a failover left is still down."""
+    if not error.transient or affects_everything(error):
+        return False
+    hsm, _ = await try_read(ctx.cloud.hsms.find(ctx.target.name))
+    return isinstance(hsm, RecordedHsm)
 
 
 async def explain_failure(ctx: StepContext, change: Change) -> Change:

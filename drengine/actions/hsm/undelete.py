@@ -25,7 +25,7 @@ from drengine.actions.action import (
 from drengine.actions.hsm.create import READY_STATES, hsm_outputs, sku_of_source
 from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
-from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
+from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm, resource_group_exists
 from drengine.actions.lookup.storage import try_read
 from drengine.errors import AzureError, GuardError, InputError
 from drengine.model.canonical import JsonObject
@@ -150,7 +150,7 @@ async def _lost_resource_group(ctx: StepContext, deleted: DeletedHsm) -> str:
         group = part_of_id(deleted.hsm_id, "resourceGroups")
     else:
         group = group_of(deleted.hsm_id)  # a bare name would mean the session's subscription
-    if not group or await ctx.cloud.hsms.has_group(group):
+    if not group or await resource_group_exists(ctx, group):
         return ""
     return group
 

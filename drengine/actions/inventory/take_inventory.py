@@ -172,9 +172,11 @@ async def take_inventory(
     except AzureError as error:  # an outage of a standby's subscription must not stop an inventory
         note_failure(notes, "standbys in other subscriptions may be missing", "standbys", error)
     hsm = _require_active(await cloud.hsms.find(hsm_name), hsm_name)
-    if isinstance(hsm, RecordedHsm):
+    is_region_down = isinstance(hsm, RecordedHsm)
+    if is_region_down:
         text = f"the settings of {hsm.name} are those of its last inventory"
         notes[f"{text}: its primary region doesn't respond"] = hsm.id
+        reading.unread.add("hsm")
     listing = await cloud.hsms.listing()
     for gap in listing.gaps.values():
         note_failure(notes, "new standbys may be missing", "standbys", gap)
@@ -183,7 +185,7 @@ async def take_inventory(
     keys, search, backups = await gather(
         data.keys(),
         find_users(cloud, where, hsm_name, inventory=previous, skipped=skipped),
-        _list_backups(cloud, hsm_name, container_url, notes),
+        _list_backups(cloud, hsm_name, container_url, notes, is_region_down=is_region_down),
     )
     if not previous:
         _require_own_instances(search, where)
@@ -413,12 +415,12 @@ def _container_member(url: str, *, is_listed: bool) -> Inventory:
 
 
 async def _list_backups(
-    cloud: Cloud, hsm_name: str, container_url: str, notes: Notes
+    cloud: Cloud, hsm_name: str, container_url: str, notes: Notes, *, is_region_down: bool = False
 ) -> list[BackupEntry] | None:
     """Return entries for the HSM's newest backups in the container; empty without a container.
 
-    If the storage account's firewall blocks this machine, note that and return None. Any other
-    error is raised.
+    If the storage account's firewall blocks this machine, or the account fails while the HSM's
+    primary region is down, note that and return None. Any other error is raised.
     """
     if not container_url:
         return []
@@ -426,6 +428,9 @@ async def _list_backups(
     try:
         listed = await cloud.storage.list_folders(target, folder_prefix(hsm_name))
     except AzureError as error:
+        if is_region_down and error.transient:
+            note_failure(notes, "the backups were not listed", target.container_url, error)
+            return None
         if not await is_blocked_by_firewall(cloud, container_url, error):
             raise
         text = (

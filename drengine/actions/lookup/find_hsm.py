@@ -9,6 +9,7 @@ from drengine.actions.action import StepContext
 from drengine.azure.ports import Cloud
 from drengine.errors import AzureError
 from drengine.model.cloud import DeletedHsm, HsmTrace
+from drengine.model.ids import group_id, is_same_id, part_of_id
 from drengine.model.shapes.hsm_facts import SoftDeletion
 
 TIMEOUT_SECONDS: Final = 30.0
@@ -46,6 +47,27 @@ async def responds(cloud: Cloud, uri: str) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+async def resource_group_exists(ctx: StepContext, group: str) -> bool:
+    """Return whether a resource group exists, by its name or id.
+
+    Raises:
+        AzureError: its HSMs can't be listed, and the list of resource groups doesn't show it.
+    """
+    try:
+        return await ctx.cloud.hsms.has_group(group)
+    except AzureError as error:
+        if not error.transient:
+            raise
+        # A list of HSMs needs the region of each of them. The list of resource groups doesn't.
+        wanted = group_id(ctx.where.subscription, group)
+        listing = await ctx.cloud.subscription.resource_groups(
+            [part_of_id(wanted, "subscriptions")]
+        )
+        if not any(is_same_id(listed.id, wanted) for listed in listing.entries):
+            raise
+        return True
 
 
 def describe_deletion(deleted: DeletedHsm | None) -> SoftDeletion | None:

@@ -30,6 +30,7 @@ from drengine.actions.backups.living import read_existing_hsm
 from drengine.actions.drills.rehearsal import prove_key
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.actions.hsm.prove_restore import KEYS
+from drengine.actions.lookup.find_hsm import responds
 from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
@@ -42,6 +43,7 @@ from drengine.model.cloud import REPLICATED_MS, HsmResource, Operation, find_nam
 from drengine.model.findings import Finding, Severity, block, format_names, ok, warn
 from drengine.model.gather import each
 from drengine.model.ids import region_key
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import KnownValues
 from drengine.model.resources import Change, Next
 from drengine.model.run import PROVED_BY_USE, StepStatus
@@ -327,6 +329,8 @@ async def region_changes(ctx: StepContext) -> list[Change]:
         return []
     hsm = await read_existing_hsm(ctx)
     change = Change(f"{hsm.id}/regions", f"a second region of {hsm.name}", _TEAM, Next.PEOPLE)
+    if why := await _why_one_region_is_left(ctx, hsm):
+        return [replace(change, why=why, commands=(_list_regions_command(hsm),))]
     states = await ctx.cloud.hsms.regions(hsm.resource_group, hsm.name)
     for region, state in states.items():
         if region == region_key(hsm.location):
@@ -336,8 +340,7 @@ async def region_changes(ctx: StepContext) -> list[Change]:
         if state.lower() in FAILED_STATES:
             remedy = _remove_region_command(hsm, region)
         else:
-            remedy = command("az keyvault region list --hsm-name {}", hsm.name)
-            remedy += subscription_option(hsm.resource_group)
+            remedy = _list_regions_command(hsm)
         return [replace(change, why=f"{region} is {state}", commands=(remedy,))]
     planned = ctx.plan.get("second_region")
     region, reasons = await _choose_second_region(ctx, planned["lost"] if planned else ())
@@ -360,6 +363,26 @@ async def region_changes(ctx: StepContext) -> list[Change]:
             change, title=title, next=Next.PUT, permissions=permissions, commands=(extend_command,)
         )
     ]
+
+
+async def _why_one_region_is_left(ctx: StepContext, hsm: HsmResource) -> str:
+    """Return why an HSM has only one working region after a failover; empty if both work."""
+    next_step = "when that region is back, run mhsm-protect-again again"
+    if isinstance(hsm, RecordedHsm):
+        return f"its primary region {hsm.location} doesn't respond; {next_step}"
+    recovery = ctx.plan.get("recovery")
+    lost_region = recovery.get("lost_region") if recovery else ""
+    if lost_region not in hsm.regions or hsm.name.lower() != ctx.source.name.lower():
+        return ""
+    # Resource Manager shows the state that the primary region has stored, even during an outage.
+    if await responds(ctx.cloud, f"https://{lost_region}.{host_of(hsm.uri)}/"):
+        return ""
+    return f"{lost_region} was lost, and doesn't respond to this machine; {next_step}"
+
+
+def _list_regions_command(hsm: HsmResource) -> str:
+    list_regions = command("az keyvault region list --hsm-name {}", hsm.name)
+    return list_regions + subscription_option(hsm.resource_group)
 
 
 def _compare_ready_region(ctx: StepContext, change: Change, region: str) -> Change:

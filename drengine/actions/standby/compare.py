@@ -25,6 +25,7 @@ from drengine.model.follow_up import protect_command
 from drengine.model.gather import each
 from drengine.model.ids import group_of, region_key
 from drengine.model.inventory import HsmEntry, StandbyEntry
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import KnownValues
 from drengine.model.lineage import lineage_of
 from drengine.model.resources import Change, Next
@@ -420,6 +421,12 @@ async def _left_over_task(ctx: StepContext, hsm: HsmResource) -> ManualTask:
     lacks, or shares none with it. Otherwise it says what to check first, and has the command.
     """
     cost = f"It costs about {MONTHLY_COST} a month until it is purged"
+    if isinstance(hsm, RecordedHsm):
+        text = (
+            f"{hsm.name} may be left over, but its region doesn't respond. When that region is"
+            f" back, run mhsm-protect-again again. {cost}"
+        )
+        return ManualTask(task_id("keep-left-over", hsm.name), _TEAM, text, resource=hsm.id)
     conditions = ["no database backup needs its keys"]
     try:
         comparison = await observe_old_standby(_as_refresh(ctx, hsm))
@@ -454,7 +461,11 @@ class NameLeftOver(ReadAction):
         tasks = [await _left_over_task(ctx, hsm) for hsm in left_over]
         text = "no HSM that you can read is left over"
         if left_over:
-            text = f"left over: {format_names([hsm.name for hsm in left_over])}"
+            names = [
+                f"{hsm.name} (if it still exists)" if isinstance(hsm, RecordedHsm) else hsm.name
+                for hsm in left_over
+            ]
+            text = f"left over: {format_names(names)}"
         return Verified((ok("left-over", text),), task_outputs(ctx, tasks))
 
     def manual(self, ctx: StepContext) -> str:

@@ -16,7 +16,7 @@ from drengine.actions.hsm.create import retention_in
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.registry import REGISTRY
 from drengine.app.command_needs import command_findings
-from drengine.app.connect import inventory_in, signed_in, store_input_file, with_stated_loss
+from drengine.app.connect import inventory_in, signed_in, store_input_file
 from drengine.app.home import Home
 from drengine.app.library import Document, Library, catalogue, find_document
 from drengine.app.plans.choose_inventory import with_previous_inventory
@@ -24,6 +24,7 @@ from drengine.app.plans.follow_up import with_inputs_of_recovery
 from drengine.app.plans.incident import check_incident
 from drengine.app.plans.past_run import past_lineage, past_run
 from drengine.app.plans.routine import check_class
+from drengine.app.plans.stated_loss import with_stated_loss
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.secrets import SecretResolver
 from drengine.app.sign_in import SignIn
@@ -34,7 +35,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.ceremony.domain_file import domain_reference
 from drengine.engine.create_run import reserved_targets
 from drengine.engine.rule_checks import check_permissions, evaluate_planned_guards
-from drengine.errors import InputError, InputFileError
+from drengine.errors import AzureError, InputError, InputFileError, NoResponse
 from drengine.journal.store import JournalStore
 from drengine.model.canonical import Json, JsonObject, canonical, plain
 from drengine.model.catalogue import Repeat
@@ -51,6 +52,11 @@ from drengine.runbook import planner
 from drengine.runbook.inputs import with_own_names
 
 _LONGEST_ABOUT: Final = 200
+_SERVER_ERRORS: Final = 500
+_OUTAGE_HINT: Final = (
+    "Nothing was changed. Check Azure Service Health, and plan again when the service responds."
+    " If a region is lost, start with: drengine recover"
+)
 _STORAGE_INPUTS: Final = {"storage_identity", "storage_sas"}
 _STORAGE_HINT: Final = (
     "\n  one of these two is also needed, so that the HSM can reach the backups:\n   "
@@ -159,9 +165,10 @@ def make_plan(
         if request.kit is None:  # a kit supplies the previous inventory and the acceptances
             inputs = with_previous_inventory(home, store, runbook, inputs)
         request = replace(request, inputs=with_recorded_retention(store, runbook, inputs))
-        return run_in_loop(
-            _discover_and_check(home, store, request, runbook, library, sign_in, reporter)
-        )
+        with _hinting_at_outage(request.run_class):
+            return run_in_loop(
+                _discover_and_check(home, store, request, runbook, library, sign_in, reporter)
+            )
 
 
 async def _discover_and_check(
@@ -182,7 +189,7 @@ async def _discover_and_check(
         DrError: an input is invalid, the incident is in the future, or Azure can't be read.
     """
     clock = home.clock()
-    stated_inputs = with_stated_loss(runbook, request.inputs)
+    stated_inputs = with_stated_loss(store, runbook, request.inputs)
     async with (
         signed_in(
             home,
@@ -327,6 +334,21 @@ def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator
         is_filled_in = runbook.name_of("recovery")
         if all(storage) and not is_filled_in and not any(inputs.get(name) for name in storage):
             error.message += _STORAGE_HINT
+        raise
+
+
+@contextmanager
+def _hinting_at_outage(run_class: RunClass) -> Iterator[None]:
+    """Give a next step to a server error from the block that has none.
+
+    A routine run is left out: the daily check reports the error with its own advice.
+    """
+    try:
+        yield
+    except AzureError as error:
+        is_outage = isinstance(error, NoResponse) or error.status >= _SERVER_ERRORS
+        if is_outage and not error.hint and run_class is not RunClass.ROUTINE:
+            error.hint = _OUTAGE_HINT
         raise
 
 

@@ -24,7 +24,6 @@ from drengine.app.connect import (
     inventory_in,
     make_environment,
     signed_in,
-    with_stated_loss,
 )
 from drengine.app.copy_folder import check_copy_folder, open_copy, previous_copy_folder
 from drengine.app.estate_tenant import follow_subscription
@@ -33,6 +32,7 @@ from drengine.app.kit.run_link import KitLink, domain_input, kit_link
 from drengine.app.library import Library, catalogue
 from drengine.app.notify.notifier import Notifier, notify_in_background, notify_of_end
 from drengine.app.plans.incident import check_incident
+from drengine.app.plans.stated_loss import with_stated_loss
 from drengine.app.reporter import SILENT, Reporter
 from drengine.app.runs.copy_journals import Copier, copying
 from drengine.app.runs.create import create_or_reserve, sign_in_for, stored_plan, warn_if_unsigned
@@ -227,7 +227,7 @@ def drive(
                     sign_in,
                     reporter,
                     only_reads=plan.run_class is RunClass.TABLETOP,
-                    inputs=with_stated_loss(library.from_part(plan.root), plan.root.inputs),
+                    inputs=with_stated_loss(store, library.from_part(plan.root), plan.root.inputs),
                     inventory=inventory_in(plan.root.inputs, store),
                     signed_ids=SignedEstate.of_plan(plan.summary).known,
                     silence=Silence(is_running=True),

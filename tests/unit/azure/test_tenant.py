@@ -6,8 +6,16 @@ from typing import Any
 
 import pytest
 
+from drengine.azure.cloud import AzureCloud
 from drengine.errors import AzureError, NotAuthorized
-from drengine.model.known_estate import RecordedHsm, know_estate
+from drengine.model.known_estate import (
+    CREATES_TARGET,
+    FAILED_OVER_FROM,
+    IS_DAILY_CHECK,
+    RecordedHsm,
+    know_estate,
+)
+from drengine.model.silence import Silence
 
 HOST = "prod.managedhsm.azure.net"
 READER = {"value": [{"actions": ["*/read"], "notActions": []}]}
@@ -141,7 +149,7 @@ FREE = {"NameAvailability": {"nameAvailable": True}}
 lists_fail_or_omit = pytest.mark.parametrize("lists", [FAILING_LISTS, {}], ids=["fail", "omit"])
 
 
-def know(cloud: Any, signed_ids: tuple[str, ...] = (), **inputs: str) -> None:
+def know(cloud: Any, signed_ids: tuple[str, ...] = (), **inputs: Any) -> None:
     inputs = {"source_hsm": "prod", **inputs}
     cloud.know(know_estate(inputs, INVENTORY, subscription="hub", signed_ids=signed_ids))
 
@@ -236,3 +244,73 @@ async def test_a_failed_list_is_a_gap_and_hides_no_known_hsm(cloud, respond):
     know(cloud)
     listing = await cloud.hsms.listing()
     assert ([hsm.id for hsm in listing.entries], len(listing.gaps)) == ([HSM_ID], 1)
+
+
+@pytest.mark.parametrize(("response", "down_region"), [(ABSENT, ""), (DOWN, "westeurope")])
+async def test_a_lost_hsm_takes_its_region_along_only_if_its_read_fails(
+    new_session, respond, response, down_region
+):
+    respond({"/prod$": response})
+    inputs = {"source_hsm": "prod", "written_off": "prod"}
+    estate = know_estate(inputs, INVENTORY, subscription="hub")
+    session = new_session()
+    silence = Silence(lost_region=estate.lost_region, hsm_region=estate.hsm_region)
+    session.transport.silence = silence
+    async with AzureCloud(session) as cloud:
+        cloud.know(estate)
+        await cloud.hsms.find("prod")
+    assert silence.down_region == down_region
+
+
+async def test_no_record_stands_in_for_an_hsm_that_was_seen_missing(cloud, respond):
+    know(cloud, written_off="prod")
+    respond({})
+    assert await cloud.hsms.find("prod") is None
+    respond({"/prod$": DOWN})
+    assert await cloud.hsms.find("prod") is None
+    assert (await cloud.hsms.listing()).entries == []
+
+
+@pytest.mark.parametrize("group", ["g", "new"])
+async def test_no_record_stands_in_for_an_hsm_that_is_rebuilt_under_its_name(cloud, respond, group):
+    respond({"/prod$": DOWN})
+    group = f"/subscriptions/hub/resourceGroups/{group}"
+    rebuild = {"target_hsm": "prod", "resource_group": group, CREATES_TARGET: True}
+    know(cloud, written_off="prod", **rebuild)
+    with pytest.raises(AzureError, match="503"):
+        await cloud.hsms.get(group, "prod")
+    with pytest.raises(AzureError, match="503"):
+        await cloud.hsms.find("prod")
+
+
+@pytest.mark.parametrize(("region", "is_recorded"), [("westeurope", True), ("northeurope", False)])
+async def test_a_follow_up_inherits_the_region_of_its_failover(cloud, respond, region, is_recorded):
+    respond({"/prod$": DOWN})
+    inventory: Any = {"hsm": {**INVENTORY["hsm"], "regions": ["northeurope"]}}
+    inputs = {"source_hsm": "prod", "target_hsm": "prod", "recovery": "r-1"}
+    cloud.know(know_estate({**inputs, FAILED_OVER_FROM: region}, inventory, subscription="hub"))
+    assert isinstance((await cloud.hsms.trace("prod")).live, RecordedHsm) is is_recorded
+
+
+@pytest.mark.parametrize(
+    ("regions", "is_check", "responds", "is_recorded"),
+    [
+        (["northeurope"], True, True, True),
+        (["northeurope"], True, False, False),
+        (["northeurope"], False, True, False),
+        ([], True, True, False),
+    ],
+)
+async def test_the_daily_check_accepts_the_record_of_an_hsm_whose_second_region_serves(
+    cloud, respond, monkeypatch, regions, is_check, responds, is_recorded
+):
+    async def ask(_self: Any) -> None:
+        if not responds:
+            raise AzureError("no route", transient=True)
+
+    monkeypatch.setattr(type(cloud.hsm(f"https://{HOST}/")), "ask", ask)
+    respond({"/prod$": DOWN})
+    inventory: Any = {"hsm": {**INVENTORY["hsm"], "regions": regions}}
+    inputs = {"source_hsm": "prod", IS_DAILY_CHECK: is_check}
+    cloud.know(know_estate(inputs, inventory, subscription="hub"))
+    assert isinstance((await cloud.hsms.trace("prod")).live, RecordedHsm) is is_recorded

@@ -8,6 +8,8 @@ from drengine.model.silence import (
     FIRST_SECONDS,
     LIST_SECONDS,
     LONG_MEMORY_SECONDS,
+    LONG_RETRY_SECONDS,
+    RETRY_SECONDS,
     RUNNING_MEMORY_SECONDS,
     SHORT_SECONDS,
     ReadTarget,
@@ -16,6 +18,7 @@ from drengine.model.silence import (
 
 GROUP = "/subscriptions/s/resourcegroups/g/providers"
 SQL = f"{GROUP}/microsoft.sql/managedinstances"
+HSM = f"{GROUP}/microsoft.keyvault/managedhsms/prod"
 REGIONS = {f"{SQL}/west-{number}": "westeurope" for number in range(300)}
 REGIONS |= {f"{SQL}/north-{number}": "northeurope" for number in range(2)}
 
@@ -44,7 +47,7 @@ def hang(silence: Silence, paths: list[str], now: float = 0.0) -> float:
     return now
 
 
-def test_a_lost_region_takes_less_than_a_minute_however_many_resources_it_has():
+def test_a_lost_region_takes_about_a_minute_however_many_resources_it_has():
     paths = [
         f"{SQL}/west-{number}/{part}" for number in range(300) for part in ("keys", "databases/a")
     ]
@@ -55,14 +58,15 @@ def test_a_lost_region_takes_less_than_a_minute_however_many_resources_it_has():
         f"{GROUP}/Microsoft.Storage/storageAccounts/backups",
     ]
     paths += [f"/subscriptions/s/providers/Microsoft.Some/kind{number}" for number in range(10)]
-    assert hang(watching(), paths) == FIRST_SECONDS + 4 * SHORT_SECONDS + 10 * LIST_SECONDS < 60
+    expected = FIRST_SECONDS + RETRY_SECONDS + 3 * SHORT_SECONDS + 10 * LIST_SECONDS
+    assert hang(watching(), paths) == expected == 65
 
 
 def test_one_lost_request_silences_nothing():
     silence = watching()
     silence.note_hang(target(silence, f"{SQL}/west-0"), 0, FIRST_SECONDS)
     silence.note_hang(target(silence, f"{SQL}/west-1"), 0, FIRST_SECONDS)  # sent at the same time
-    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), FIRST_SECONDS) == SHORT_SECONDS
+    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), FIRST_SECONDS) == RETRY_SECONDS
 
 
 @pytest.mark.parametrize("lost_region", ["", "northeurope"])
@@ -78,7 +82,7 @@ def test_a_run_waits_briefly_for_the_declared_region_and_tries_it_again_later():
     silence = watching(is_running=True, lost_region="westeurope")
     assert hang(silence, [f"{SQL}/west-0", f"{SQL}/west-1"]) == SHORT_SECONDS
     later = SHORT_SECONDS + LONG_MEMORY_SECONDS + 1
-    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), later) == SHORT_SECONDS
+    assert silence.seconds_for(target(silence, f"{SQL}/west-0"), later) == FIRST_SECONDS
 
 
 def test_a_run_waits_as_usual_for_a_new_hsm():
@@ -94,7 +98,7 @@ def test_the_roles_of_a_resource_say_nothing_about_its_region():
 def test_a_run_soon_tries_again_what_is_not_declared_lost():
     silence = watching(is_running=True, lost_region="westeurope")
     later = hang(silence, [f"{SQL}/north-0"]) + RUNNING_MEMORY_SECONDS + 1
-    assert silence.seconds_for(target(silence, f"{SQL}/north-0"), later) == SHORT_SECONDS
+    assert silence.seconds_for(target(silence, f"{SQL}/north-0"), later) == RETRY_SECONDS
 
 
 @pytest.mark.parametrize(("lost_region", "seconds"), [("westeurope", 0), ("", FIRST_SECONDS)])
@@ -105,3 +109,30 @@ def test_two_closed_connections_count_as_silence_only_after_a_declared_loss(lost
     assert silence.seconds_for(instance, 1)
     silence.note_drop(instance, 2, 3)
     assert silence.seconds_for(instance, 3) == seconds
+
+
+@pytest.mark.parametrize(
+    ("has_responded", "seconds"), [(None, FIRST_SECONDS), (True, FIRST_SECONDS), (False, 5)]
+)
+def test_the_region_of_a_lost_hsm_is_down_only_if_that_hsm_gets_no_response(has_responded, seconds):
+    silence = watching(hsm_region="westeurope")
+    if has_responded is not None:
+        silence.note_hsm_read(has_responded=has_responded)
+    for path in (f"{SQL}/west-0", SQL):
+        assert silence.seconds_for(target(silence, path), 0) == seconds
+
+
+def test_a_slow_region_is_waited_for_although_another_one_is_lost():
+    silence = watching(lost_region="westeurope")
+    now = hang(silence, [f"{SQL}/west-0", SQL])
+    assert hang(silence, [f"{SQL}/north-0"], now) == now + FIRST_SECONDS + RETRY_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("is_found", "retry"), [(True, LONG_RETRY_SECONDS), (False, RETRY_SECONDS)]
+)
+def test_a_retry_waits_longest_in_a_region_where_another_service_responds(is_found, retry):
+    silence = watching()
+    silence.locate({HSM: "westeurope"})
+    silence.note_response(target(silence, HSM), is_found=is_found)
+    assert hang(silence, [f"{SQL}/west-0"]) == FIRST_SECONDS + retry
