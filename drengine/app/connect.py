@@ -6,6 +6,7 @@ request is sent.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -47,7 +48,7 @@ from drengine.model.inventory import Inventory
 from drengine.model.known_estate import know_estate
 from drengine.model.plan import CloudIdentity, Plan, PlanPart
 from drengine.model.secret import USER_DELEGATION
-from drengine.model.silence import Silence
+from drengine.model.silence import WAIT_VARIABLE, Silence
 from drengine.shell import command
 
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"
@@ -240,7 +241,7 @@ async def signed_in(
         signed_ids=signed_ids,
     )
     expects_outage = is_urgent or estate.lost_hsm or estate.lost_region or estate.checked_hsm
-    if silence is not None and expects_outage:
+    if silence is not None and expects_outage and os.environ.get(WAIT_VARIABLE) != "1":
         silence.lost_region = estate.lost_region
         silence.hsm_region = estate.hsm_region
         silence.locate(estate.regions)

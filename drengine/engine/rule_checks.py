@@ -23,7 +23,6 @@ from drengine.runbook.expressions import evaluate
 
 _REPORTED_SEVERITIES: Final = (Severity.BLOCK, Severity.WARN)
 _PERMISSIONS_RULE: Final = "rights"
-_FAIL_OVER: Final = "sqlmi.fail_over"
 
 
 async def read_facts(registry: Registry, ctx: StepContext, names: Iterable[str]) -> dict[str, Any]:
@@ -60,7 +59,7 @@ def planned_failovers(
 ) -> frozenset[str]:
     """Return the names of the failover groups that a runbook moves out of a lost region."""
     specs = planned_actions(registry, runbook, part, load)
-    if not any(spec.name == _FAIL_OVER for spec in specs):
+    if not any(spec.fails_over for spec in specs):
         return frozenset()
     lost_region = as_discovered(KnownValues(part.discovery)).get("lost")
     # Another runbook may have its own discovery of this name.

@@ -232,6 +232,7 @@ class ActionSpec:
         recovers: whether a run with this action is a recovery, which must prove its result.
         restores_access: whether it restores consumers' access to their keys without proving it.
         creates: the inputs that name the HSMs that it creates.
+        fails_over: whether it fails a failover group over.
         sets_tenant: whether its request says to which tenant an HSM belongs.
         tags_target: whether it tags the target HSM as belonging to this run.
         irreversible: when and why it can't be undone. Such a step is a point of no return.
@@ -278,6 +279,7 @@ class ActionSpec:
     recovers: bool = False
     restores_access: bool = False
     creates: tuple[str, ...] = ()
+    fails_over: bool = False
     sets_tenant: bool = False
     tags_target: bool = False
     irreversible: Irreversible | None = None

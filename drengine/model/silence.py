@@ -32,6 +32,11 @@ PATIENCE_SECONDS: Final = 24.0
 """Once planning has waited this long in all, a list gets only `LIST_SECONDS`. Every list may hang
 while a region is down, and a plan can do without one: it becomes an unchecked scope."""
 
+WAIT_VARIABLE: Final = "DRENGINE_WAIT_FOR_READS"
+"""The environment variable that turns these deadlines off, for an Azure that is even slower."""
+
+IF_ONLY_SLOW: Final = f"If Azure is only slow, set {WAIT_VARIABLE}=1 to wait longer for each read."
+
 LONG_MEMORY_SECONDS: Final = 600.0
 """After this time, a silent place is tried again."""
 
@@ -146,6 +151,9 @@ class Silence:
         return RETRY_SECONDS
 
     def _seconds_if_suspected(self, target: ReadTarget, place: str) -> float:
+        if self.is_running and target.is_list:
+            # Only a list finds a consumer that is newer than the inventory, and a run has time.
+            return RETRY_SECONDS if place in self._silent_before else self.first_seconds
         if place in self._silent_before:
             return self.first_seconds  # it may be back, and slow
         is_out_of_patience = not self.is_running and self._waited_seconds >= PATIENCE_SECONDS

@@ -30,6 +30,7 @@ from drengine.runbook.expression_syntax import Call, Literal, Node, Reference, p
 from drengine.runbook.expressions import format_path
 from drengine.runbook.suggest import did_you_mean, find_similar, quote_text
 from drengine.runbook.yaml import parse_yaml
+from drengine.shell import command
 
 FindChild = Callable[[str], Runbook | None]
 """The name in a step's `runbook` -> that child; None if it isn't at hand."""
@@ -94,7 +95,7 @@ class BadReference:
     def to_error(self) -> RunbookError:
         """Return the error for `validate`, with file, line and column."""
         if source := self._find_source():
-            hint = f"'drengine explain {source}' lists the members."
+            hint = command("'drengine explain {}' lists the members.", source)
         else:
             hint = "If the value is from a discovery, see 'drengine explain discoveries'."
         message = f"`{self.reference}`: {self.missing.describe()}"

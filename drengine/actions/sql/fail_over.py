@@ -246,6 +246,7 @@ def _failover_outputs(ctx: StepContext) -> dict[str, str]:
 FAIL_OVER: Final = FailOver(
     ActionSpec(
         name="sqlmi.fail_over",
+        fails_over=True,
         title="Fail the group over to a region",
         in_production="fails over failover groups",
         request_kind=RequestKind.SWITCH,

@@ -47,6 +47,7 @@ from drengine.model.marks import UNSIGNED, Mark
 from drengine.model.plan import Plan
 from drengine.model.plan_summary import ComparedOption, RequestSummary
 from drengine.model.runbook import Objectives, Runbook, RunClass
+from drengine.model.silence import IF_ONLY_SLOW
 from drengine.model.times import utc_text
 from drengine.runbook import planner
 from drengine.runbook.inputs import with_own_names
@@ -349,6 +350,8 @@ def _hinting_at_outage(run_class: RunClass) -> Iterator[None]:
         is_outage = isinstance(error, NoResponse) or error.status >= _SERVER_ERRORS
         if is_outage and not error.hint and run_class is not RunClass.ROUTINE:
             error.hint = _OUTAGE_HINT
+        if isinstance(error, NoResponse):
+            error.hint = f"{error.hint} {IF_ONLY_SLOW}".strip()
         raise
 
 

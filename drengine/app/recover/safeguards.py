@@ -37,6 +37,7 @@ from drengine.model.findings import format_count, format_names
 from drengine.model.follow_up import protect_command
 from drengine.model.ids import RunId, is_same_id, part_of_id, region_key
 from drengine.model.runbook import RunClass
+from drengine.model.silence import IF_ONLY_SLOW
 from drengine.model.times import utc_seconds
 from drengine.shell import command
 
@@ -91,8 +92,9 @@ def refuse_without_safe_option(
         raise GuardError(
             f"{lost.name} {lost.state}. Undeleting it would take only minutes, so no other option"
             " was planned; nothing was changed",
-            hint="Get that role, or sign in with an account that has it, and run the command"
-            f" again. If you know that the HSM is permanently lost, choose an option:{others}",
+            hint="Run the command again when it can be read. If a role is missing, get it, or sign"
+            f" in with an account that has it. {IF_ONLY_SLOW} If you know that the HSM is"
+            f" permanently lost, choose an option:{others}",
         )
 
 

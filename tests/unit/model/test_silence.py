@@ -85,6 +85,14 @@ def test_a_run_waits_briefly_for_the_declared_region_and_tries_it_again_later():
     assert silence.seconds_for(target(silence, f"{SQL}/west-0"), later) == FIRST_SECONDS
 
 
+def test_a_run_waits_longer_for_a_list_than_planning_does():
+    silence = watching(is_running=True, lost_region="westeurope")
+    instances = "/subscriptions/s/providers/Microsoft.Sql/managedInstances"
+    assert hang(silence, [instances]) == FIRST_SECONDS
+    later = FIRST_SECONDS + LONG_MEMORY_SECONDS + 1
+    assert silence.seconds_for(target(silence, instances), later) == RETRY_SECONDS
+
+
 def test_a_run_waits_as_usual_for_a_new_hsm():
     silence = watching(is_running=True, lost_region="westeurope")
     assert silence.target_at_host("new.managedhsm.azure.net") is None
