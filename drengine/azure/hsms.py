@@ -233,7 +233,23 @@ class ArmHsms:
         # Resource Graph may have supplied its id meanwhile, and a list omits a lost region.
         read_ids = {place.id.lower() for place in places}
         learned = [place for place in self.places.of(name) if place.id.lower() not in read_ids]
-        return await self._read_by_id(name, learned, lookup)
+        lookup = await self._read_by_id(name, learned, lookup)
+        has_outage = lookup.list_error is not None and lookup.list_error.transient
+        if has_outage and not self.places.of(name) and not self.places.is_declared_lost(name):
+            return await self._read_indexed(name) or lookup
+        return lookup
+
+    async def _read_indexed(self, name: str) -> _Lookup | None:
+        """Read an HSM at the id that Resource Graph has; None unless it is there.
+
+        A subscription's list fails while the region of any of its HSMs is down. Resource Graph
+        lags, so nothing is concluded from an id at which no HSM is found.
+        """
+        lookup = await self._read_by_id(name, await self.places.search_for(name))
+        if lookup.live is None:
+            return None
+        self.places.remember([{"id": lookup.live.id}])
+        return lookup
 
     async def _read_by_id(
         self, name: str, places: Sequence[KnownHsm], lookup: _Lookup | None = None
@@ -634,7 +650,7 @@ class HsmLocator:
         """Return whether an HSM has a second region, and this session is its daily check."""
         return bool(name) and name.lower() == self._checked_hsm
 
-    def _remember(self, rows: Iterable[Mapping[str, Any]]) -> None:
+    def remember(self, rows: Iterable[Mapping[str, Any]]) -> None:
         """Keep the ids that Resource Graph shows: it still responds when a region doesn't."""
         for row in rows:
             hsm = KnownHsm(str(row.get("id") or ""))
@@ -657,6 +673,12 @@ class HsmLocator:
 
         self._pending = search
 
+    async def search_for(self, name: str) -> list[KnownHsm]:
+        """Return where Resource Graph has an HSM of this name; nowhere if the query fails."""
+        rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
+        places = [KnownHsm(str(row.get("id") or "")) for row in rows]
+        return [hsm for hsm in places if is_hsm_id(hsm.id) and hsm.name.lower() == name.lower()]
+
     async def locate_standbys(self, source: str) -> None:
         """Also list, from now on, the subscriptions that contain a standby of the HSM `source`.
 
@@ -671,7 +693,7 @@ class HsmLocator:
             for row in rows
             if source.lower() in ("", str((row.get("tags") or {}).get(OF_TAG)).lower())
         ]
-        self._remember(standbys)
+        self.remember(standbys)
         await self._add(map(_subscription_of, standbys))
 
     async def search_if_pending(self) -> None:
@@ -708,7 +730,7 @@ class HsmLocator:
         if unlocated:
             rows = await self._search_graph("searching for Managed HSMs", _ALL_HSMS_QUERY)
             indexed = {str(row.get("name")).lower(): _subscription_of(row) for row in rows}
-            self._remember(row for row in rows if str(row.get("name")).lower() in unlocated)
+            self.remember(row for row in rows if str(row.get("name")).lower() in unlocated)
             unreadable |= await self._add(indexed[name] for name in unlocated & indexed.keys())
             unlocated -= indexed.keys()
         if unlocated:  # Resource Graph has no deleted HSMs, and none that were just created

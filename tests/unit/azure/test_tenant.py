@@ -179,6 +179,22 @@ async def test_a_soft_deleted_hsm_is_found_at_its_recorded_place_without_a_list(
     assert (await cloud.hsms.trace("prod")).deleted.hsm_id == HSM_ID
 
 
+INDEXED = {"Microsoft.ResourceGraph": {"data": [{"id": HSM_ID, "name": "prod"}]}}
+
+
+async def test_an_hsm_that_a_failing_list_hides_is_read_by_its_id_in_resource_graph(cloud, respond):
+    respond({"/managedHSMs/prod$": LIVE, **INDEXED, **FAILING_LISTS})
+    assert (await cloud.hsms.find("prod")).id == HSM_ID
+    listing = await cloud.hsms.listing()
+    assert ([hsm.id for hsm in listing.entries], bool(listing.gaps)) == ([HSM_ID], True)
+
+
+async def test_an_outdated_id_in_resource_graph_does_not_show_that_an_hsm_is_absent(cloud, respond):
+    respond({**INDEXED, **FAILING_LISTS})
+    with pytest.raises(AzureError, match="ProviderError"):
+        await cloud.hsms.find("prod")
+
+
 async def test_a_failed_sign_in_is_not_taken_for_a_filtered_list(cloud, respond):
     respond({"/managedHSMs$": refusal(401, "InvalidAuthenticationToken")})
     with pytest.raises(NotAuthorized):
