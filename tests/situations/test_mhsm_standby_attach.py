@@ -86,7 +86,12 @@ def effects_of(site: Site, plan: dict[str, Any]) -> list[str]:
     site.carry_out(plan)
     effects = [call["effect"] for call in commands.log(site.lab.home)[before:]]
     # An update that the run before has requested may end during this one.
-    return [one for one in effects if one and one not in ("entra.token", "hsm.update.done")]
+    harmless = (
+        "entra.token",
+        "hsm.update.done",
+        "sql.ValidateAzureKeyVaultEncryptionKey.succeeded",
+    )
+    return [one for one in effects if one and one not in harmless]
 
 
 def status_of(site: Site, plan: dict[str, Any]) -> str:

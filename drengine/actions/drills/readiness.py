@@ -29,6 +29,7 @@ from drengine.actions.backups.backup import BACKUP, CHECK_RESTORE, BackupTarget
 from drengine.actions.backups.survival import survival_findings
 from drengine.actions.drills.consumer_keys import check_consumers, validation_findings
 from drengine.actions.drills.standby_keys import standby_findings
+from drengine.actions.hsm import grants
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
 from drengine.actions.inventory.take_inventory import inventory_bytes, take_inventory
@@ -100,7 +101,8 @@ _TIMEOUT_MARGIN_MS: Final = 5 * MINUTE_MS
 _MOST_GAPS: Final = 50
 _FACTS: Final = {
     fact.name: fact
-    for fact in (*general.FACTS, *storage.FACTS, *switching.FACTS, *permissions.FACTS)
+    for module in (general, grants, storage, switching, permissions)
+    for fact in module.FACTS
 }
 _STORAGE_RULES: Final = ("H05", "storage-identity")
 _INSTANCE_RULES: Final = ("K09", "switch", "T02")

@@ -62,3 +62,9 @@ def test_gaps_that_are_only_counted_are_another_finding_if_they_are_other_gaps()
 
     assert last_finding("listing a failed") == last_finding("listing a failed")
     assert last_finding("listing a failed") != last_finding("listing b failed")
+
+
+def test_the_check_can_read_every_fact_of_the_rules_that_it_borrows():
+    rules = (*readiness._STORAGE_RULES, *readiness._INSTANCE_RULES, "LOCKOUT")
+    needs = {need for rule in rules for need in readiness.RULES[rule].needs}
+    assert needs - readiness._FACTS.keys() == set()
