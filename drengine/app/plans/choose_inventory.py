@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.actions.lookup.inventory import missing_members, parse_inventory
@@ -76,6 +77,10 @@ def as_inventory(doc: Inventory, path: str) -> ChosenInventory:
     )
 
 
+_SAME_CHECK_MS: Final = 10 * 60_000
+"""How long after the start of a backup an inventory still counts as that backup's."""
+
+
 def choose_inventory(
     inventories: Sequence[ChosenInventory], backup_ms: int | None, began_ms: int | None
 ) -> ChosenInventory | None:
@@ -94,7 +99,16 @@ def choose_inventory(
     before_loss = [
         inventory for inventory in inventories if began_ms is None or inventory.taken_ms <= began_ms
     ]
-    return min(before_loss or inventories, key=distance, default=None)
+    candidates = before_loss or inventories
+    if backup_ms is not None:
+        # A check takes its inventory once its backup has finished, so an earlier one may be nearer.
+        of_same_check = [
+            inventory
+            for inventory in candidates
+            if 0 <= inventory.taken_ms - backup_ms <= _SAME_CHECK_MS
+        ]
+        candidates = of_same_check or candidates
+    return min(candidates, key=distance, default=None)
 
 
 def read_back_to(

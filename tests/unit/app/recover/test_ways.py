@@ -208,6 +208,11 @@ def test_the_inventory_nearest_to_the_backup_is_taken_unless_it_is_from_after_th
     assert choose_inventory([], BEGAN, BEGAN) is None
 
 
+def test_the_inventory_that_follows_a_backup_is_preferred_to_a_nearer_one_before_it():
+    of_init, of_check = inventory(61), inventory(58)
+    assert choose_inventory([of_init, of_check], BEGAN - 60 * MINUTE, BEGAN) == of_check
+
+
 def test_the_security_domain_is_the_one_of_the_inventory_or_the_only_one():
     ours, other = Domain("a.json", "1" * 64, 2, ("x", "y")), Domain("b.json", "2" * 64, 2, ("z",))
     recorded = inventory(1, sha256="3" * 64, required=2, custodians=["x", "y"])
