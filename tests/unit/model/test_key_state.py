@@ -51,12 +51,15 @@ CASES = {
 }
 
 
+def state_in_case(cause):
+    failure = "AkvKeyTimeout" if cause is Cause.VALIDATION_FAILED else ""
+    return apply_validation(decide_key_state(CASES[cause][0], MOVED), KeyValidation(failure))
+
+
 @pytest.mark.parametrize("cause", Cause)
 def test_each_case_has_its_answer(cause):
-    reading, answer = CASES[cause]
-    failure = "AkvKeyTimeout" if cause is Cause.VALIDATION_FAILED else ""
-    state = apply_validation(decide_key_state(reading, MOVED), KeyValidation(failure))
-    assert (state.cause, state.answer) == (cause, answer)
+    state = state_in_case(cause)
+    assert (state.cause, state.answer) == (cause, CASES[cause][1])
 
 
 def test_a_server_that_azure_reports_as_inaccessible_lacks_its_key_whatever_its_role():
@@ -71,9 +74,9 @@ def test_an_hsm_that_is_back_under_its_name_is_no_longer_lost():
 
 
 def test_unknown_counts_against_the_result_and_deleted_stopped_or_moved_ones_do_not_count():
-    states = [decide_key_state(reading, MOVED) for reading, _ in CASES.values()]
-    assert count_with_key(states) == (2, 13)
-    assert sum(state.may_lack_key for state in states) == 11
+    states = [state_in_case(cause) for cause in CASES]
+    assert count_with_key(states) == (2, 14)
+    assert sum(state.may_lack_key for state in states) == 12
 
 
 def test_the_count_is_a_sentence():
