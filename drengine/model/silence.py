@@ -187,7 +187,9 @@ class Silence:
         if place in self._responsive:
             return  # a read that was sent at the same time has got its response
         has_hung_before = self._hung_at.setdefault(place, now) <= began
-        if has_hung_before or self._is_suspected(target):
+        # In a run, a resource of unknown region may be the new HSM, which is worth a second try.
+        may_be_needed = self.is_running and not target.region and not target.is_list
+        if has_hung_before or (self._is_suspected(target) and not may_be_needed):
             self._mark_silent(target, now)
 
     def note_drop(self, target: ReadTarget, began: float, now: float) -> None:

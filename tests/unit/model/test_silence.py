@@ -93,6 +93,14 @@ def test_a_run_waits_longer_for_a_list_than_planning_does():
     assert silence.seconds_for(target(silence, instances), later) == RETRY_SECONDS
 
 
+def test_a_run_reads_a_resource_of_unknown_region_again_after_one_late_response():
+    silence = watching(is_running=True, lost_region="westeurope")
+    now = hang(silence, [f"{SQL}/west-0"])
+    new_hsm = target(silence, f"{SQL}/unknown".replace("managedInstances", "managedHSMs"))
+    silence.note_hang(new_hsm, now, now + SHORT_SECONDS)
+    assert silence.seconds_for(new_hsm, now + SHORT_SECONDS) == SHORT_SECONDS
+
+
 def test_a_run_waits_as_usual_for_a_new_hsm():
     silence = watching(is_running=True, lost_region="westeurope")
     assert silence.target_at_host("new.managedhsm.azure.net") is None
