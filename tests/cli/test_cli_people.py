@@ -162,6 +162,19 @@ def test_an_error_from_outside_cannot_add_a_next_line(command, story):
     assert told[0].startswith(f"Next: drengine resume {RUN}   # after you correct the cause")
 
 
+@pytest.mark.parametrize(
+    ("traits", "advised"), [([], ["resume"]), (["needs-new-plan"], ["cancel", "plan"])]
+)
+def test_a_run_whose_plan_cannot_succeed_is_not_advised_to_resume(command, story, traits, advised):
+    error = {"message": "it already has keys", "traits": traits}
+    story().tell(
+        (R.STEP_BEGUN, {"step": "create-hsm", "attempt": 1}),
+        (R.STEP_FAILED, {"step": "create-hsm", "error": error}),
+    )
+    next_commands = command("status", "-o", "json").document["next"]
+    assert [line.split()[1] for line in next_commands] == advised
+
+
 def test_an_approval_binds_the_record_that_was_shown(command, story):
     told = story().asks()
     ended = command("approve", "--yes", "@latest", "declare", "--as", "ada", "--reason", "seen")

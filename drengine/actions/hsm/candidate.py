@@ -54,6 +54,7 @@ from drengine.model.shapes.hsm_facts import CandidateHsm
 from drengine.model.shapes.placement import PlannedCandidate
 from drengine.model.standby import standby_of
 from drengine.model.times import instant_ms, is_same_time
+from drengine.model.traits import Trait
 from drengine.rules.target import INSTEAD_OF_CANDIDATE
 from drengine.shell import command
 
@@ -410,7 +411,8 @@ class InspectCandidate(ReadAction):
             advice = "This principal needs the role Managed HSM Crypto User."
             return Verified((block(_RULE, text, advice),))
         deleted = await _read_deleted_keys(ctx, candidate)
-        problems = [*_problems(ctx, candidate), *_key_problems(ctx, candidate, deleted)]
+        key_problems = list(_key_problems(ctx, candidate, deleted))
+        problems = [*_problems(ctx, candidate), *key_problems]
         if problems:
             text = f"the run can't continue on {name}: {'; '.join(problems)}"
             advice = command(
@@ -419,7 +421,11 @@ class InspectCandidate(ReadAction):
                 ctx.root,
                 ctx.source.name,
             )
-            return Verified((block(_RULE, text, advice),), settle_ms=0)
+            finding = block(_RULE, text, advice)
+            if key_problems:
+                # To "correct the cause" would mean to destroy keys that may exist nowhere else.
+                finding = finding.with_traits(Trait.NEEDS_NEW_PLAN)
+            return Verified((finding,), settle_ms=0)
         text = f"These steps happened outside drengine: {'; '.join(_steps_of_others(ctx))}"
         return Verified((ok(_RULE, text),))
 

@@ -83,7 +83,7 @@ from drengine.app.status.missing_keys import (
     ConsumerWithoutKey,
     list_consumers_without_key,
 )
-from drengine.app.status.next_commands import is_paused
+from drengine.app.status.next_commands import is_paused, needs_new_plan
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.recoveries import IncidentRunKind, KnownRun, note_return
 from drengine.app.status.result import read_facts, verdict_of
@@ -907,6 +907,8 @@ class RecoverySession:
         for step in failed_steps:
             if (step.error or {}).get("code") == REJECTED:
                 return f"was rejected at the step {step.id}", False
+        if needs_new_plan(view):
+            return f"can't get past the step {failed_steps[0].id}, and needs a new plan", True
         changed = describe_changed_input(known, self.request.inputs)
         if changed and not self._driven_runs:
             return changed, True  # scripts have always continued with the original inputs
@@ -1044,7 +1046,10 @@ class RecoverySession:
         """Cancel a run, and warn of each change that stays. `reason` completes "it …"."""
         why = f"cancelled in drengine recover: it {reason}"
         person = ActingPerson(self.home.user)
-        cancellation = cancel_run(self.home, store, run, person, why, self.reporter)
+        # `_update_kit` follows each cancel, and warns by itself if it fails.
+        cancellation = cancel_run(
+            self.home, store, run, person, why, self.reporter, self._can_update_kit
+        )
         if cancellation.view.rolls_back:  # the rollback reports what it can't undo
             return
         for change in cancellation.remaining_changes:
@@ -1142,6 +1147,10 @@ class RecoverySession:
         kit = self.request.kit
         self._update_kit(run)
         self.bundles[run] = seal_and_verify(kit, self.access, run) if kit else None
+
+    def _can_update_kit(self) -> bool:
+        kit = self.request.kit
+        return kit is not None and self.copies_to_kit and kit.is_reachable()
 
     def _update_kit(self, run: RunId) -> None:
         """Record the end of a run in the kit, unless there is no kit or copying is turned off."""

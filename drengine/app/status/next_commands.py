@@ -90,6 +90,10 @@ def next_commands(view: RunView) -> list[NextCommand]:
     if view.root.handed_to:
         why = "only if the run was never imported there"
         return [next_command("drengine take-over {} --reason TEXT", run, why=why)]
+    if view.owner is None and needs_new_plan(view):
+        why = "this plan can't succeed; cancelling undoes nothing"
+        cancel = next_command("drengine cancel {} --reason TEXT", run, why=why)
+        return [cancel, recorded_command(replan_command(view.root), "compares the options again")]
     commands = [*_leave_out_commands(view), *_remedy_commands(view)]
     for state in view.states.values():
         for step in state.steps.values():
@@ -105,6 +109,14 @@ def next_commands(view: RunView) -> list[NextCommand]:
         commands += [resume_command(view), *_skip_commands(view), *_exclude_member_commands(view)]
         commands += _finish_without_consumers_commands(view)
     return list(dict.fromkeys(commands)) or [watch_command(view)]
+
+
+def needs_new_plan(view: RunView) -> bool:
+    """Return whether a step has failed in a way that no resume gets past."""
+    if view.rolls_back:
+        return False
+    failed_steps = filter(_needs_correction, view.root.steps.values())
+    return any(Trait.NEEDS_NEW_PLAN in traits_of_error(step.error or {}) for step in failed_steps)
 
 
 def watch_command(view: RunView) -> NextCommand:

@@ -36,6 +36,7 @@ _WAY_BACK = "To bring all consumers back to"
 _OTHER_DOMAIN = "another security domain"
 _READ_FAILBACK = f"drengine explain {FAILBACK}"
 _START_INSTANCE = "If its region returns, start it if it is stopped"
+_UPDATE_KIT = "To update the kit: drengine journal copy"
 _MOST_ATTEMPTS = 10
 _MOST_CALLS = 6
 _TYPING_MS = 5000
@@ -57,6 +58,7 @@ _GONE = re.compile(
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _SWITCH_PLAN = re.compile(r"drengine plan (?:sqlmi|consumers)-repoint .*? --out \w+\.json")
 _CONFIRM_LOSS = re.compile(r"keys is permanently lost: .*?--input written_off=(\S+)")
+_CANCEL_FIRST = re.compile(r"Next: drengine cancel (r-[0-9a-f]+) --reason TEXT +# this plan can't")
 _ADOPT = re.compile(r"--input adopt=(r-[0-9a-f]+)")
 _SIGN_HSM = re.compile(r"sets 'hsm' in drengine\.yaml to the resource id of ([\w-]+)")
 _SIGN_NEXT_HSM = re.compile(r"Then the owner does the same for ([\w-]+)")
@@ -146,6 +148,8 @@ class Operator:
             self._attend()
             if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
                 raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
+            if _UPDATE_KIT in self.terminal.text and not self._people.is_kit_down:
+                raise DeadEnd("recover asks for an update of the kit that it can make itself")
             if self._has_left:
                 return
             if not (self._is_worth_repeating or self._follow_advice()):
@@ -371,6 +375,9 @@ class Operator:
             return True
         if self.lone_wrong_domain and _OTHER_DOMAIN in self.terminal.text:
             self._find_right_domain()
+            return True
+        if hopeless := _CANCEL_FIRST.search(self.terminal.text):
+            self._cancel(hopeless[1])
             return True
         printed = re.search(r"drengine (journal copy r-[0-9a-f]+)", self.terminal.text)
         if printed and not self._people.is_kit_down and DEPUTY not in self._people.admitted:
