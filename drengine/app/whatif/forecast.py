@@ -271,8 +271,10 @@ class _LossPlanner:
             may_be_left=(*option_forecast.probably_left, *option_forecast.possibly_left),
             option=situation.number,
         )
-        if option.rebuilds and (blocked := _row_for_lost_backup_key(row, situation)):
-            return blocked
+        if option.rebuilds:
+            blocked_row = _row_for_lost_backup_key(row, situation)
+            if blocked_row:
+                return blocked_row
         try:
             recovery, risks = self._request_plan(situation)
             planned = make_plan(self.home, recovery.request, self.sign_in)

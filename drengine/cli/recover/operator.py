@@ -170,12 +170,14 @@ class TerminalOperator:
     def ask_for_kit_address(self) -> str:
         """Return the address of the team's kit; empty if the person says that there is no kit."""
         question = "The kit's address, or press Enter if you don't have it"
-        while not (address := ask(question, strip_quotes, "")):
+        while True:
+            address = ask(question, strip_quotes, "")
+            if address:
+                return address if is_container(address) else str(typed_path(address))
             text = "It is on the emergency card and in drengine.yaml, or ask an owner of the kit."
             output.say_wrapped([text], err=True)
             if not self._has_team_kit():
                 return ""
-        return address if is_container(address) else str(typed_path(address))
 
     def choose_hsm(self, request: RecoverRequest, incidents: Mapping[str, list[KnownRun]]) -> str:
         """Return the name or resource id of the HSM to recover, if no option or kit names it.

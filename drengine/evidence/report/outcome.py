@@ -321,12 +321,14 @@ def key_count_of(facts: EvidenceFacts) -> KeyCount | None:
         return None
     consumers = facts.users.without_key
     checked = {consumer.name.lower() for consumer in consumers}
-    written_off = facts.recovery_times.written_off
+    written_off = [name for name in facts.recovery_times.written_off if name.lower() not in checked]
+    without_key = [consumer.name for consumer in consumers if not consumer.is_unknown]
+    unconfirmed = [consumer.name for consumer in consumers if consumer.is_unknown]
     return replace(
         facts.users.key_count,
-        written_off=tuple(name for name in written_off if name.lower() not in checked),
-        without_key=tuple(consumer.name for consumer in consumers if not consumer.is_unknown),
-        unconfirmed=tuple(consumer.name for consumer in consumers if consumer.is_unknown),
+        written_off=tuple(written_off),
+        without_key=tuple(without_key),
+        unconfirmed=tuple(unconfirmed),
     )
 
 

@@ -57,13 +57,28 @@ def test_after_a_cancelled_switch_only_a_switch_that_can_help_is_advised(
     assert anyway.endswith(f"--way {REBUILD}")
 
 
+def is_rebuild_refused(loss):
+    try:
+        open_incidents.refuse_rebuild_after_switch(loss, None, OPTION)
+    except GuardError:
+        return True
+    return False
+
+
 @pytest.mark.parametrize(
-    "loss",
-    [loss_after(CANCELLED), loss_after(SWITCHED, live=()), loss_after(SWITCHED, target_hsm="x")],
-    ids=["nothing was switched", "that HSM is gone", "the user names another"],
+    ("loss", "is_refused"),
+    [
+        pytest.param(loss_after(SWITCHED), True, id="consumers were switched"),
+        pytest.param(loss_after(CANCELLED), False, id="nothing was switched"),
+        pytest.param(loss_after(SWITCHED, live=()), False, id="that HSM is gone"),
+        pytest.param(loss_after(SWITCHED, target_hsm="x"), False, id="the user names another"),
+    ],
 )
-def test_a_rebuild_is_still_planned_if_it_divides_nothing_or_is_asked_for(loss):
-    open_incidents.refuse_rebuild_after_switch(loss, None, OPTION)
+def test_a_rebuild_is_refused_only_if_it_would_divide_the_consumers_unasked(
+    monkeypatch, loss, is_refused
+):
+    monkeypatch.setattr(Stranded, "of", lambda *_: Stranded("old", []))
+    assert is_rebuild_refused(loss) is is_refused
 
 
 @pytest.mark.parametrize(
