@@ -323,8 +323,9 @@ steps:
           az graph query -q "resources | where tostring(properties) contains
           '//${inputs.source_hsm}.managedhsm.' | project id, type"   # needs the az extension resource-graph
       - who: security officer
-        do: schedule a daily backup of ${inputs.standby_hsm}, and build a standby for it
+        do: build a standby for ${inputs.standby_hsm}
         command: drengine explain mhsm-standby-build
+        about: standby
       - who: network team
         do: create a private endpoint in each network that had one, with its DNS record
         command: >-

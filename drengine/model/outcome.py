@@ -36,6 +36,9 @@ WRITTEN_OFF_DATABASES: Final = "written_off_databases"
 CONSUMER_NAMES: Final = "consumer_names"
 """In the outputs of a comparison: `no` and `unknown` -> the consumers with that `HasKey`."""
 
+SEARCHED_EVERYWHERE: Final = "searched_everywhere"
+"""In the same outputs: whether the search for consumers could read every scope."""
+
 _NAMES_IN_HEADLINE: Final = 3
 
 

@@ -26,8 +26,8 @@ LISTENER: Final = "listener"
 LATE_SWITCH: Final = "late-switch"
 """The kind of a task that closes when a run has switched the instances in its `switch_inputs`."""
 
-UNTIL_PROTECTED: Final = "until-protected"
-"""The kind of a task that closes when a follow-up run finds nothing missing."""
+UNTIL_SEARCHED: Final = "until-searched"
+"""The kind of a task that closes when a follow-up run has searched every scope for consumers."""
 
 SERVER_SETTINGS: Final = "server-settings"
 """How the id of the task begins that an outage of a SQL Database server leaves."""

@@ -17,7 +17,7 @@ from web.conftest import faults_of
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 ANSWERS = {
-    "result": r"Recovered and protected again.*6 of 6 managed .* for up to .* missed\.",
+    "result": r"Recovered, .*; protected.*6 of 6 managed .* for up to .* missed\.",
     "keys-back": r"KEYS BACK AFTER\s\d\dm.*",
     "losses": r"LOSSES\sRestore history of \d databases",
     "open-tasks": r"OPEN TASKS\s[1-9]\s\d+ done",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -39,11 +39,14 @@ from drengine.model.consumers import (
 )
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, KeyState
+from drengine.model.key_users import KeyUsers
 from drengine.model.resources import Change, ConsumerChange, Next
+from drengine.model.tasks import HSM_ADMINISTRATOR
 from drengine.shell import command
 
 _PROTECTOR: Final = "/encryptionProtector/current"
 _SET_PROTECTOR: Final = "Microsoft.Sql/servers/encryptionProtector/write"
+_SCOPE: Final = "search/"
 _GONE: Final = "it no longer exists"
 
 
@@ -109,17 +112,31 @@ async def consumer_changes(ctx: StepContext) -> list[Change]:
             )
         )
 
-    title = f"other consumers of {ctx.source.name}"
-    unsearched_scopes = search.unread if ctx.source.host != ctx.target.host else ()
-    reasons = {gap: f"not searched: {gap}" for gap in unsearched_scopes}
     compared = {change.id.lower() for change in changes}
+    return changes + await _list_unchecked_scopes(ctx, search, compared)
+
+
+async def _list_unchecked_scopes(
+    ctx: StepContext, search: KeyUsers, compared: set[str]
+) -> list[Change]:
+    """Return a change for each scope in which the search may have missed consumers."""
+    title = f"other consumers of {ctx.source.name}"
+    scopes: list[Change] = []
+    reasons = {}
+    if ctx.source.host != ctx.target.host:
+        reasons = {gap: f"not searched: {gap}" for gap in search.unread}
+    elif search.unread:  # under the old name, no consumer needs a switch, so nothing is missing
+        scopes.append(Change("", title, HSM_ADMINISTRATOR, Next.NOTHING))
     reasons |= {gap: gap for gap in await find_predecessor_gaps(ctx, search, compared)}
-    return changes + [
-        Change(
-            f"search/{gap}", title, "HSM administrator", Next.PEOPLE, why=reason, task=gap_task(gap)
-        )
+    return scopes + [
+        Change(_SCOPE + gap, title, HSM_ADMINISTRATOR, Next.PEOPLE, why=reason, task=gap_task(gap))
         for gap, reason in reasons.items()
     ]
+
+
+def has_searched_everywhere(changes: Iterable[Change]) -> bool:
+    """Return whether a comparison of the consumers has no unchecked scope, and no failed read."""
+    return all(change.id and not change.id.startswith(_SCOPE) for change in changes)
 
 
 async def find_region_still_lost(ctx: StepContext, source: HsmResource | None) -> str | None:

@@ -50,7 +50,7 @@ from drengine.model.key_users import InstanceWithKeys, KeyUsers, gap_text
 from drengine.model.missing_keys import list_without_key
 from drengine.model.outcome import LOSSES, NAMED, UNPLANNED, WRITTEN_OFF_DATABASES, Loss
 from drengine.model.shapes.groups import PlannedGroup
-from drengine.model.tasks import DATABASE_OWNER, LATE_SWITCH, UNTIL_PROTECTED, ManualTask, task_id
+from drengine.model.tasks import DATABASE_OWNER, LATE_SWITCH, UNTIL_SEARCHED, ManualTask, task_id
 from drengine.shell import command
 
 _RULE: Final = "users"
@@ -639,7 +639,7 @@ class ProveUsers(SearchUsers):
         former_host = find_former_host(ctx, result.search.host)
         tasks += _application_tasks(ctx, result.search, former_host)
         tasks += sql_server_tasks(ctx, former_host)
-        tasks += _gap_tasks(ctx, result)
+        tasks += _gap_tasks(result)
         evidence: dict[str, Any] = {
             "with_key": with_key,
             "total": total,
@@ -678,18 +678,17 @@ def _count_written_off_databases(ctx: StepContext) -> dict[str, int]:
     return dict(counts)
 
 
-def _gap_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualTask]:
+def _gap_tasks(result: _SearchResult) -> Iterator[ManualTask]:
     """Yield a task for each unchecked scope.
 
-    After a change of name, a follow-up run repeats the search and reports what it can't read. So
-    it can close the tasks that only an outage has caused.
+    A follow-up run repeats the search, so it can close the tasks that only an outage has caused.
     """
     search = result.search
-    is_repeated = search.host != ctx.target.host and all(map(is_outage, search.errors.values()))
+    is_temporary = all(map(is_outage, search.errors.values()))
     for gap in result.gaps:
         task = gap_task(gap, search.gap_subjects.get(gap, ""))
-        if is_repeated and gap in search.unread:
-            task = replace(task, kinds=(UNTIL_PROTECTED,))
+        if is_temporary and gap in search.unread:
+            task = replace(task, kinds=(UNTIL_SEARCHED,))
         yield task
 
 

@@ -21,6 +21,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.closing import BACK_UP_SERVING, INVENTORY_OF_SERVING, why_not_current
+from drengine.actions.consumers.compare_consumers import has_searched_everywhere
 from drengine.actions.consumers.remedy import IF_REFUSED
 from drengine.actions.estate.compare_instances import with_validations
 from drengine.actions.estate.put_back import KINDS, survey_despite_outage
@@ -50,7 +51,7 @@ from drengine.model.follow_up import (
 from drengine.model.gather import each
 from drengine.model.key_state import Cause, count_with_key
 from drengine.model.known_inputs import KnownValues, as_names
-from drengine.model.outcome import CONSUMER_NAMES
+from drengine.model.outcome import CONSUMER_NAMES, SEARCHED_EVERYWHERE
 from drengine.model.resources import Change, ConsumerChange, Next, join_commands
 from drengine.model.run import StepStatus
 from drengine.model.shapes.documents import FileInput
@@ -383,6 +384,9 @@ class ProveProtection(ReadAction):
             "databases": _count_databases(compared),
             "consumers": _count_consumers(compared),
             CONSUMER_NAMES: _name_consumers_without_key(compared),
+            SEARCHED_EVERYWHERE: has_searched_everywhere(
+                change for kind, change in compared if kind == CONSUMERS
+            ),
             "recovery": recovery["run"],
             "incident_at": recovery["incident_at"],
             **task_outputs(ctx, tasks),

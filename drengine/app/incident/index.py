@@ -52,7 +52,7 @@ from drengine.journal.combined import CombinedStore, CopyStore, temporary_store
 from drengine.journal.store import JournalStore
 from drengine.kit.succession import signed_hsms
 from drengine.model.ids import RunId, root_of
-from drengine.model.outcome import KeyCount, Verdict, qualify_verdict
+from drengine.model.outcome import KeyCount, Verdict
 from drengine.model.production import HsmSuccession
 from drengine.model.run import RunStatus
 from drengine.model.runbook import RunClass
@@ -71,11 +71,6 @@ class IncidentState(StrEnum):
     PROTECTED = "protected"
     SUPERSEDED = "superseded"
     UNKNOWN = "unknown"
-
-    @property
-    def words(self) -> str:
-        """The state for people. "Recovered" alone would sound like the end."""
-        return "recovered; not protected" if self is IncidentState.RECOVERED else self.value
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,10 +126,10 @@ class IncidentResult:
 
     @property
     def headline(self) -> str:
-        """The state for people, with the consumers that a partial recovery lacks."""
-        if self.is_partial and self.state is IncidentState.PROTECTED:
-            return qualify_verdict("recovered; protected", self.key_count)
-        return qualify_verdict(self.state.words, self.key_count)
+        """The result in one line, if the recovery has finished; otherwise only the state."""
+        if self.ended is None or self.state is IncidentState.SUPERSEDED:
+            return str(self.state)
+        return self.ended.incident_headline
 
     def to_json(self) -> dict[str, Any]:
         """Return the state, the recovery's verdict and the counts."""
@@ -310,11 +305,7 @@ class Index:
     def _finished_result(
         self, incident: Incident, view: RunView, ended: RunResult
     ) -> IncidentResult:
-        """Return the result of an incident whose recovery has finished.
-
-        A recovery with the verdict "not recovered" counts as recovered once a follow-up run has
-        found that every consumer has its key, and that no key version or database is missing.
-        """
+        """Return the result of an incident whose recovery has finished."""
         if view.protection and view.protection.replaced_by:  # its counts are of the other HSM
             return IncidentResult(IncidentState.SUPERSEDED, ended)
         comparison = view.protection.found if view.protection else None
@@ -322,20 +313,16 @@ class Index:
             databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
         else:
             databases = count_databases(read_facts(self.store, incident.id, view.states))
-        key_count = ended.key_count
-        is_repaired = False
-        if comparison is not None and key_count is not None:
-            is_repaired = key_count.with_key == key_count.total and not comparison.lacks_data
 
         if incident.superseded_by:
             state = IncidentState.SUPERSEDED
         elif view.protection and view.protection.is_protected:
             state = IncidentState.PROTECTED
-        elif ended.verdict == Verdict.NOT_RECOVERED and not is_repaired:
+        elif ended.verdict == Verdict.NOT_RECOVERED and not ended.is_repaired:
             state = IncidentState.NOT_RECOVERED
         else:
             state = IncidentState.RECOVERED
-        return IncidentResult(state, ended, key_count, databases if databases.total else None)
+        return IncidentResult(state, ended, ended.key_count, databases if databases.total else None)
 
 
 @contextmanager

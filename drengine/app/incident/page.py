@@ -105,20 +105,18 @@ class IncidentPage:
     @property
     def headline(self) -> str:
         """The result in one line."""
-        if self.result.is_partial:
+        ended = self.result.ended
+        if ended and self.result.state is not IncidentState.SUPERSEDED:
             headline = self.result.headline
+            if self.losses.lasting and not ended.has_losses:
+                headline += "; a later run has recorded losses"
             return headline[0].upper() + headline[1:]
-        protected, recovered = "Recovered and protected again", "Recovered"
-        if self.losses.lasting:
-            protected, recovered = f"{protected}, with losses", f"{recovered} with losses"
         progress = "has stopped" if self.is_stopped else "is in progress"
         status = self.runs[0].status
         ending = status if status in ("cancelled", "rolled back") else "abandoned"
         if self.result.state is IncidentState.NOT_RECOVERED and ending == status:
             return f"Not recovered: the recovery was {ending} after it had switched consumers"
         return {
-            IncidentState.PROTECTED: protected,
-            IncidentState.RECOVERED: f"{recovered}, but not protected again yet",
             IncidentState.RECOVERING: f"Not recovered yet: the recovery {progress}",
             IncidentState.NOT_RECOVERED: "Not recovered",
             IncidentState.CANCELLED: f"Not recovered: the recovery was {ending}",

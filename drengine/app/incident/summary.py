@@ -90,7 +90,8 @@ class IncidentSummary:
             counts.append(f"{result.databases}.")
         if result.key_count and result.ended and now_ms is not None:
             counts.insert(0, f"As of {result.ended.describe_age(now_ms)}:")
-        details = [" ".join(counts), describe_open_tasks(self.tasks)]
+        downtime = result.ended.downtime if result.ended else ""
+        details = [" ".join(counts), downtime, describe_open_tasks(self.tasks)]
         details += [f"The {describe_partial_switch(switch)}." for switch in self.switches]
         if self.driven_by or (open_run and open_run.run != shown_run):
             for wait in self.waits:

@@ -12,9 +12,10 @@ from drengine.evidence.facts.purpose import (
     RESTORES_RESOURCES,
     steps_that,
 )
+from drengine.model.outcome import SEARCHED_EVERYWHERE
 from drengine.model.read_tasks import tasks_of_step
 from drengine.model.run import RunState, StepState, StepStatus
-from drengine.model.tasks import UNTIL_PROTECTED, ManualTask
+from drengine.model.tasks import UNTIL_SEARCHED, ManualTask
 
 _RECOVERY_TASKS: Final = ("fail-over-", "left-out-", "revalidate-")
 """How the ids of the tasks begin that bring databases online."""
@@ -56,6 +57,11 @@ def find_endings(
         note = f"run {follow_up.run} has found all consumers and databases working"
         for task in filter(_ends_with_protection, tasks):
             yield task.sentence, TaskEnding(follow_up, note)
+    for follow_up in filter(_has_searched_everywhere, follow_ups):
+        note = f"run {follow_up.run} has searched there, and compared the consumers that it found"
+        for task in tasks:
+            if UNTIL_SEARCHED in task.kinds:
+                yield task.sentence, TaskEnding(follow_up, note)
 
 
 def find_proved_copy(runs: Iterable[RunState], hsm: str) -> TaskEnding | None:
@@ -93,8 +99,13 @@ def _has_found_everything(follow_up: RunState) -> bool:
     )
 
 
+def _has_searched_everywhere(follow_up: RunState) -> bool:
+    comparisons = _list_succeeded_steps(follow_up, *PROVES_PROTECTION)
+    return any(step.outputs.get(SEARCHED_EVERYWHERE) is True for step in comparisons)
+
+
 def _ends_with_protection(task: ManualTask) -> bool:
     if task.kinds:
-        return UNTIL_PROTECTED in task.kinds
+        return False
     # Plans of earlier releases give the geo-restore no kind.
     return task.id.startswith(_RECOVERY_TASKS) or task.command == _GEO_RESTORE

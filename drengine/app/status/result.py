@@ -17,10 +17,10 @@ from drengine.errors import DrError
 from drengine.evidence.text import duration, minute
 from drengine.journal.store import JournalStore
 from drengine.model.ids import RunId
-from drengine.model.outcome import KeyCount, LossFacts, qualify_verdict
+from drengine.model.outcome import KeyCount, LossFacts, Reached, Verdict, qualify_verdict
 from drengine.model.run import RunStatus
 from drengine.model.run import StepStatus as S
-from drengine.model.tasks import UNTIL_PROTECTED
+from drengine.model.tasks import UNTIL_SEARCHED
 from drengine.text import one_line
 
 if TYPE_CHECKING:
@@ -43,6 +43,8 @@ EXIT_OF: Final[Mapping[StopReason, int]] = {
 
 
 OBJECTIVE_MISSED: Final = 10
+
+_REPAIRED: Final = "recovered after a repair"
 
 _RTO_AFTERWARDS: Final = ("RTO not met yet:", "RTO not met by the recovery run:")
 """How the sealed verdict's reason begins, and how it reads once every consumer has its key."""
@@ -105,6 +107,10 @@ class RunResult(NamedTuple):
         losses: what the run, and for a follow-up also its recovery, has recorded as lost.
         recovery_verdict: for a follow-up run, the verdict of its recovery; otherwise empty.
         counted_ms: when the consumers and databases were last read.
+        downtime: how long databases were inaccessible, and whether the auto-heal window was met.
+        has_losses: the run has recorded something as lost, whatever its verdict is.
+        is_repaired: the verdict is "not recovered", but a follow-up run has since found the estate
+            protected, or every consumer with its key, and no key version or database missing.
     """
 
     code: int
@@ -128,6 +134,17 @@ class RunResult(NamedTuple):
     losses: tuple[LossFacts, ...] = ()
     recovery_verdict: str = ""
     counted_ms: int | None = None
+    downtime: str = ""
+    has_losses: bool = False
+    is_repaired: bool = False
+
+    @property
+    def incident_headline(self) -> str:
+        """A recovery's present result, as `recover`, `status` and the incident's report show it."""
+        verdict = qualify_verdict(_REPAIRED if self.is_repaired else self.verdict, self.key_count)
+        reservation = self.reservation or ("with losses" if self.has_losses else "")
+        result = ", ".join(filter(None, (verdict, reservation)))
+        return "; ".join(filter(None, (result, self.protection)))
 
     @property
     def headline(self) -> str:
@@ -219,8 +236,7 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
     the plan or the journals are not caught; `verdict_of` returns None for them.
     """
     from drengine.evidence.facts.missed_objectives import missed_objectives_of  # noqa: PLC0415 - only at the end
-    from drengine.evidence.report.outcome import key_count_of, lines_at_end, reservation  # noqa: PLC0415 - only at the end
-    from drengine.model.outcome import Reached, Verdict  # noqa: PLC0415 - only at the end
+    from drengine.evidence.report.outcome import key_count_of, lines_at_end, losses_of, reservation  # noqa: PLC0415 - only at the end
 
     facts = read_facts(store, view.root.run, view.states)
     is_met = facts.verdict in {Verdict.RECOVERED, Verdict.FINISHED}
@@ -240,6 +256,7 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
         is_rto_open=facts.rto.reached is Reached.NOT_YET,
         losses=tuple(facts.losses),
         counted_ms=view.root.finished_ms,
+        has_losses=any(losses_of(facts)),
     )
     details = map(one_line, lines_at_end(facts))  # names and unchecked scopes come from outside
     ended = ended._replace(outcome=(*ended.first_lines, *details))
@@ -265,7 +282,7 @@ def _with_downtime(ended: RunResult, facts: EvidenceFacts) -> RunResult:
     ):
         downtime += " No database lost its history or settings."
     lasting = None if ended.lasting is None else (downtime, *ended.lasting)
-    return ended._replace(outcome=(*ended.outcome, downtime), lasting=lasting)
+    return ended._replace(outcome=(*ended.outcome, downtime), lasting=lasting, downtime=downtime)
 
 
 def read_facts(store: JournalStore, root: RunId, runs: Iterable[RunId]) -> EvidenceFacts:
@@ -333,6 +350,7 @@ def _with_protection(
     return ended._replace(
         recovery_verdict=str(recovery.verdict) if recovery and not is_recovery else "",
         reservation=present_reservation,
+        is_repaired=_is_repaired(ended, protection),
         outcome=outcome,
         as_of=protection.as_of,
         lasting=lasting,
@@ -345,6 +363,16 @@ def _with_protection(
     )
 
 
+def _is_repaired(ended: RunResult, protection: Protection) -> bool:
+    if ended.verdict != Verdict.NOT_RECOVERED:
+        return False
+    if protection.is_protected:
+        return True
+    if protection.found is None or ended.key_count is None:
+        return False
+    return ended.key_count.with_key == ended.key_count.total and not protection.found.lacks_data
+
+
 def _without_searched_scopes(facts: EvidenceFacts, view: RunView) -> EvidenceFacts:
     """Return a recovery's facts without the unchecked scopes that a later run has searched."""
     if facts.users is None:
@@ -352,7 +380,7 @@ def _without_searched_scopes(facts: EvidenceFacts, view: RunView) -> EvidenceFac
     ended = [
         task.record.text
         for task in view.checklist
-        if task.is_done and task.checked_at and UNTIL_PROTECTED in task.record.kinds
+        if task.is_done and task.checked_at and UNTIL_SEARCHED in task.record.kinds
     ]
     gaps = tuple(gap for gap in facts.users.gaps if not any(gap in text for text in ended))
     return replace(facts, users=replace(facts.users, gaps=gaps))

@@ -304,7 +304,8 @@ def show_end(
     output.say()
     if ended := recovery.evidence:
         banner = output.banner(str(view.root.run_class), lab=view.lab)
-        output.say(f"{banner}  {'; '.join(filter(None, (ended.headline, ended.caveat)))}")
+        as_of = f" as of {ended.as_of}" if ended.as_of else ""
+        output.say(f"{banner}  {ended.incident_headline}{as_of}")
         lines = _result_lines(session, ended, verbose=verbose)
         # Leave out the command for that signature, because the next steps show it.
         output.say_wrapped(
@@ -333,7 +334,9 @@ def show_result_so_far(store: JournalStore, recovery: KnownRun) -> None:
         ended = verdict_of(store, read_run(store, recovery.run))
         if ended and ended.key_count and ended.counted_ms:
             counted_at = minute(ended.counted_ms)
-            output.say_wrapped(["", f"As of {counted_at}: {ended.headline}. {ended.key_count}"])
+            output.say_wrapped(
+                ["", f"As of {counted_at}: {ended.incident_headline}. {ended.key_count}"]
+            )
 
 
 def _result_lines(session: RecoverySession, ended: RunResult, *, verbose: bool) -> Iterator[str]:
@@ -574,11 +577,10 @@ def loss_warnings(situation: RecoverySituation) -> Iterator[str]:
 
 def _consumers_line(users: UserSearch) -> str:
     """Return a sentence on how many consumers of the HSM's keys were found, and where."""
+    count = users.known or "none"
     if not users.subscriptions:
-        found = users.known or "none"
-        return f"Consumers: {found} found. No subscription could be searched completely"
-    searched = format_count(users.subscriptions, "subscription")
-    text = f"Consumers: {users.known or 'none'} found in {searched}"
+        return f"Consumers: {count} found. No subscription could be searched completely"
+    text = f"Consumers: {count} found in {format_count(users.subscriptions, 'subscription')}"
     if not users.whole_tenant:
         text += " and in Resource Graph. The rest of the tenant has not been searched yet"
     return text

@@ -92,7 +92,11 @@ def test_a_failed_recovery_counts_only_when_its_keys_and_databases_are_back(
     night.estate.finish(recovery.reads("work"))
     counts = {"consumers": ALL_KEYS, "databases": {"online": online, "total": 6}}
     night.estate.follow_up(recovery, {**LOCK, "kind": kind}, hsm=OLD, **counts)
-    assert states(night.site, "olga") == [state]
+    (result,) = results(night.site, "olga").values()
+    assert (result.state, result.ended.verdict) == (state, "not recovered")
+    # `recover` prints the second of these, and `status` and the report the first.
+    assert result.headline == result.ended.incident_headline
+    assert result.headline.startswith(state)
 
 
 def test_a_second_machine_gets_the_result_of_the_first_without_importing_a_run(night):
@@ -221,7 +225,8 @@ def test_a_container_that_only_the_follow_up_has_replaced_needs_an_owner_s_signa
 
 
 @pytest.mark.parametrize(
-    ("missing", "result"), [((), "protected"), ((LOCK,), "recovered; not protected")]
+    ("missing", "result"),
+    [((), "recovered; protected"), ((LOCK,), "recovered, with open tasks; not protected")],
 )
 def test_for_an_approver_an_incident_ends_with_its_follow_up_and_not_before(night, missing, result):
     recovery = night.publish(night.estate.recover(**UNDELETE))
@@ -283,7 +288,10 @@ def test_the_next_morning_status_shows_the_same_incident_on_the_owners_machine(n
     assert re.sub(
         r"As of 2026-11-22 at 11:00 UTC \(.+ ago\): ", "DATED ", printed.out
     ).splitlines()[:3] == [
-        f"Incident {recovery.run}: protected ({OLD}, started on 2026-11-22 at 10:00 UTC)",
+        (
+            f"Incident {recovery.run}: recovered, with open tasks; protected ({OLD},"
+            " started on 2026-11-22 at 10:00 UTC)"
+        ),
         "  DATED 5 of 5 consumers have their key. 6 of 6 managed instance databases online.",
         "  1 open manual task. For the details: drengine actions list",
     ]
@@ -557,7 +565,7 @@ def test_a_waiting_approver_downloads_no_earlier_incident(night):
     recovery = night.publish(night.estate.recover(**UNDELETE))
     follow_up = night.publish(night.estate.follow_up(recovery, hsm=OLD))
     with night.site.open("ines", KitUse.READ, words=night.site.words) as kit:
-        assert IncidentWatch(kit, follow_up.run).read_ending().endswith("Result: protected.")
+        assert IncidentWatch(kit, follow_up.run).read_ending().endswith("recovered; protected.")
         parts = [name for name in kit.local.files.names("journals") if "/parts/" in name]
     assert {name.split("/")[1] for name in parts} == {recovery.run, follow_up.run}
 

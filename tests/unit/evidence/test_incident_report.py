@@ -43,7 +43,7 @@ def protected(night):
 
 
 def test_the_report_has_the_final_state_and_names_each_bundle(protected):
-    assert shown(protected.folder, "result") == "Recovered and protected again (in a lab)"
+    assert shown(protected.folder, "result") == "Recovered, with open tasks; protected (in a lab)"
     assert shown(protected.folder, "counts") == (
         "5 of 5 consumers have their key. 6 of 6 managed instance databases online."
     )
@@ -84,7 +84,7 @@ def test_a_task_that_another_has_replaced_is_not_counted_as_done(night):
 def test_an_estate_that_is_not_protected_is_shown_with_what_is_missing(night):
     night.estate.follow_up(night.estate.recover(), LOCK)
     folder = night.folder()
-    assert shown(folder, "result") == "Recovered, but not protected again yet (in a lab)"
+    assert shown(folder, "result") == "Recovered, with open tasks; not protected (in a lab)"
     assert "Protection: the lock keep" in shown(folder, "open")
 
 

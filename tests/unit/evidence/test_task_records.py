@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 from support.fake_reads import context
 from support.told_estate import FOLLOW_UP, INCIDENT, RECOVERY, Estate
 
@@ -23,6 +24,7 @@ from drengine.app.status.run_marks import note_left_behind, note_needed_hsms, no
 from drengine.app.status.view import read_run
 from drengine.evidence.corrective_actions_store import change_task
 from drengine.evidence.report.render import render_markdown
+from drengine.installation import runbook_folder
 from drengine.journal.codec import MAX_LINE_BYTES
 from drengine.journal.sqlite import SqliteStore
 from drengine.model.canonical import canonical, sha256_hex
@@ -30,7 +32,7 @@ from drengine.model.earlier_releases.tasks import read_sentence
 from drengine.model.follow_up import item_id_of
 from drengine.model.production import HsmSuccession, SuccessionKind
 from drengine.model.read_tasks import tasks_in
-from drengine.model.tasks import LATE_SWITCH, UNTIL_PROTECTED, ManualTask, assumed_hsm, store_tasks
+from drengine.model.tasks import LATE_SWITCH, UNTIL_SEARCHED, ManualTask, assumed_hsm, store_tasks
 from drengine.runbook.loader import load_runbook
 from drengine.runbook.step_values import step_values
 
@@ -80,6 +82,19 @@ def test_no_comparison_closes_the_tasks_of_a_company(estate, runbook, has_record
     recovery = recover(estate, outputs, runbook)
     follow_up(estate, recovery)
     assert [task.status for task in checklist(estate, recovery)] == ["open"] * 3
+
+
+@pytest.mark.parametrize(("compared", "status"), [(["locks"], "open"), (["standby"], "closed")])
+def test_the_takeovers_task_of_building_a_standby_ends_with_its_comparison(
+    estate, compared, status
+):
+    takeover = yaml.safe_load((runbook_folder() / "mhsm-standby-takeover.yaml").read_text())
+    work = takeover["steps"][-1]["work"]
+    building = [task for task in work if "mhsm-standby-build" in task["command"]]
+    outputs = asyncio.run(PEOPLE_WORK.verify(context(None, values={"work": building}))).outputs
+    recovery = recover(estate, outputs)
+    follow_up(estate, recovery, compared=compared)
+    assert [task.status for task in checklist(estate, recovery)] == [status]
 
 
 @pytest.mark.parametrize(("runbook", "status"), [("mhsm-failback", "closed"), ("own", "open")])
@@ -421,17 +436,24 @@ def test_a_task_loses_its_command_when_an_unfinished_follow_up_has_created_its_r
     assert listed == [("open", ""), ("open", "az x")]
 
 
-def test_the_result_no_longer_names_a_scope_that_a_follow_up_has_searched(estate):
-    task = ManualTask("unchecked", "", "check: eastus is down", kinds=(UNTIL_PROTECTED,))
+@pytest.mark.parametrize(
+    ("has_searched", "named"),
+    [(True, ["an unknown principal"]), (False, ["eastus is down", "an unknown principal"])],
+)
+@pytest.mark.parametrize("accepted", [[], [{"id": "locks-1", "kind": "locks", "what": "a lock"}]])
+def test_the_result_names_a_scope_until_a_follow_up_has_searched_it(
+    estate, has_searched, named, accepted
+):
+    task = ManualTask("unchecked", "", "check: eastus is down", kinds=(UNTIL_SEARCHED,))
     story = estate.begin({"keys": RECOVERY["keys"], "users": "proof.users"}, **HSMS)
     story.reads("keys", evidence=estate.tell.KEYS)
     evidence = {"without_key": [], "gaps": ["eastus is down", "an unknown principal"]}
     recovery = estate.finish(
         story.reads("users", evidence=evidence, outputs=store_tasks([task], "new"))
     )
-    estate.follow_up(recovery)
+    estate.follow_up(recovery, searched_everywhere=has_searched, accepted=accepted)
     lines = result_from_evidence(estate.store, read_run(estate.store, recovery.run)).lasting
-    assert [gap for gap in evidence["gaps"] if gap in "".join(lines)] == ["an unknown principal"]
+    assert [gap for gap in evidence["gaps"] if gap in "".join(lines)] == named
 
 
 def test_what_a_switch_leaves_behind_is_a_task_that_withholds_the_deletion(estate):
