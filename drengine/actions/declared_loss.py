@@ -12,6 +12,7 @@ from typing import Final, cast
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.key_use.instances import is_among
 from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.find_hsm import responds
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.replacement import read_source_replacement
 from drengine.errors import AzureError
@@ -19,8 +20,10 @@ from drengine.model.addresses import hsm_name
 from drengine.model.catalogue import Parameter
 from drengine.model.ids import region_key
 from drengine.model.inventory import Inventory
+from drengine.model.known_estate import RecordedHsm
 from drengine.model.known_inputs import as_names
 from drengine.model.shapes.declared_loss import DeclaredLoss
+from drengine.model.times import is_same_time
 
 DECLARED: Final = Parameter(
     "declared", "the lost regions, as `region.declared` found them", required=False, type="object"
@@ -53,7 +56,7 @@ async def discover_declared_loss(ctx: StepContext) -> DeclaredLoss:
         if is_among(instance_id, lost_instances)
     }
     hsm_region = ""
-    if lost_hsm and not await read_source_replacement(ctx):
+    if lost_hsm and not await is_replaced(ctx, lost_hsm, inventory):
         hsm_region = await _find_region(ctx, lost_hsm, inventory)
     working_regions = {
         region_key(running.instance.location) for running in users.protected_by_hsm().instances
@@ -63,6 +66,22 @@ async def discover_declared_loss(ctx: StepContext) -> DeclaredLoss:
         "region": hsm_region if hsm_region in lost_regions else None,
         "regions": sorted(lost_regions),
     }
+
+
+async def is_replaced(ctx: StepContext, name: str, inventory: Inventory) -> bool:
+    """Return whether a written-off HSM was replaced, rather than lost with its region."""
+    if await read_source_replacement(ctx):
+        return True
+    # That overlooks an HSM that a cancelled run has tagged, and finds none without an inventory.
+    hsm = None
+    with suppress(AzureError):
+        hsm = await ctx.cloud.hsms.find(name)
+    if hsm is None or isinstance(hsm, RecordedHsm):
+        return False
+    if is_same_time((inventory.get("hsm") or {}).get("created_at"), hsm.created_at):
+        return False
+    # With a second region, a response doesn't show that the first one works.
+    return len(hsm.all_regions) == 1 and await responds(ctx.cloud, hsm.uri)
 
 
 async def _find_region(ctx: StepContext, name: str, inventory: Inventory) -> str:

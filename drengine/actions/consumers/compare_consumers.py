@@ -14,6 +14,7 @@ from drengine.actions.consumers.find import (
     key_on,
     list_known_consumers,
     recorded_consumers,
+    region_command,
     regions_of,
 )
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -264,8 +265,9 @@ def _plan_switch(
     if consumer.type not in SWITCHED or (needs_region and not gets_region):
         task = describe_manual_switch(ctx, consumer, ctx.target, regions)
         why = f"{task['why']}; {task['source']}"
-        advice = "" if needs_region else manual.advice  # `why` already says how to get the region
-        return replace(manual, commands=(task["command"],), why=why, advice=advice)
+        if needs_region:  # Azure refuses the switch until then; `why` says how to get the region
+            return replace(manual, commands=(region_command(consumer),), why=why, advice="")
+        return replace(manual, commands=(task["command"],), why=why)
     if not ctx.source.holds(manual.state.key_uri):
         return manual  # it uses an HSM of an earlier loss; this run only switches from its source
 

@@ -6,10 +6,12 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.fake_reads import context
 
+from drengine.actions import declared_loss
 from drengine.actions.consumers.compare_consumers import find_region_still_lost
 from drengine.actions.estate.follow_up import declared_region
 from drengine.actions.regions.add_region import list_lost_regions
@@ -84,3 +86,28 @@ def test_the_regions_of_an_hsm_are_lost_only_if_it_was_lost_with_them(plan, writ
     state = SimpleNamespace(first_record={"inputs": {"written_off": written_off}})
     recovery: Any = SimpleNamespace(plan=plan, state=state)
     assert list_lost_regions(recovery, [WEST, NORTH]) == expected
+
+
+CREATED, CREATED_AGAIN = "2026-01-01T00:00:00Z", "2026-06-01T00:00:00Z"
+
+
+@pytest.mark.parametrize(
+    ("recorded", "regions", "responds", "is_replaced"),
+    [
+        pytest.param(CREATED, (WEST,), True, True, id="a cancelled run had adopted it"),
+        pytest.param(None, (WEST,), True, True, id="there is no inventory"),
+        pytest.param(CREATED, (WEST,), False, False, id="a rebuilt HSM has lost its region"),
+        pytest.param(CREATED, (WEST, NORTH), True, False, id="its other region may respond"),
+        pytest.param(CREATED_AGAIN, (WEST,), True, False, id="it is the recorded HSM"),
+    ],
+)
+def test_writing_off_a_replaced_hsm_does_not_declare_its_region_lost(
+    monkeypatch, recorded, regions, responds, is_replaced
+):
+    monkeypatch.setattr(declared_loss, "read_source_replacement", AsyncMock(return_value=None))
+    monkeypatch.setattr(declared_loss, "responds", AsyncMock(return_value=responds))
+    hsm = SimpleNamespace(created_at=CREATED_AGAIN, all_regions=regions, uri=f"https://{HOST}/")
+    hsms = SimpleNamespace(find=AsyncMock(return_value=hsm))
+    ctx = replace(context(None), cloud=SimpleNamespace(hsms=hsms))
+    inventory: Any = {"hsm": {"created_at": recorded}}
+    assert asyncio.run(declared_loss.is_replaced(ctx, "prod", inventory)) is is_replaced
