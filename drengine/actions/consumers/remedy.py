@@ -40,7 +40,9 @@ from drengine.model.run import StepStatus
 from drengine.model.tasks import ManualTask, task_id
 from drengine.shell import and_then, command
 
-_LAST_RESORT: Final = "restore the keys into an HSM with the old name, or contact Microsoft support"
+_LAST_RESORT: Final = (
+    "restore the keys into an HSM with the old name (mhsm-failback), or contact Microsoft support"
+)
 IF_REFUSED: Final = f"if Azure refuses a switch without the old key, {_LAST_RESORT}"
 
 _COSMOS_APPLICATION: Final = "a232010e-820c-4083-83bb-3ace5fc29d0b"

@@ -182,6 +182,7 @@ class RecoverySession:
         runs: the recovery, and the runs that follow it.
         stopped: the result of a run that nothing can follow, usually because it didn't finish.
         bundles: for each run that has ended, its verified evidence, if there is any.
+        returned_hsm: the written-off HSM, if it or one of its instances responds again.
     """
 
     home: Home
@@ -196,6 +197,7 @@ class RecoverySession:
     runs: Sequence[KnownRun] = ()
     stopped: DriveResult | None = None
     bundles: dict[str, Path | None] = field(default_factory=dict)
+    returned_hsm: str = ""
     _all_runs: Sequence[KnownRun] = ()
     _health: dict[str, Health] = field(default_factory=dict)
     _driven_runs: list[str] = field(default_factory=list)
@@ -309,6 +311,8 @@ class RecoverySession:
         question = read_return(self._reader(), recovery)
         if question is None:
             return None
+        if recovery.source != recovery.target:
+            self.returned_hsm = recovery.source
         if direction := self._choose_direction(question.problem, question.directions):
             return direction
         raise GuardError(f"{question.problem}; nothing more was changed", hint=question.hint)

@@ -348,6 +348,11 @@ def _result_lines(session: RecoverySession, ended: RunResult, *, verbose: bool) 
     if ended.lasting is not None and not verbose:
         ended = ended._replace(outcome=(), reasons=(), results=(*ended.results, *ended.lasting))
     yield from ended.results
+    if session.returned_hsm and ended.key_count and ended.key_count.is_partial:
+        yield (
+            f"Consumers that still use {session.returned_hsm} count as without their key, although"
+            " they may work again since the outage has ended."
+        )
     for run, verdict in session.late_verdicts().items():
         yield f"Result for the instances found later: {verdict} (run {run})."
         with session.home.open(only_reads=True) as store:

@@ -37,6 +37,8 @@ _OTHER_DOMAIN = "another security domain"
 _READ_FAILBACK = f"drengine explain {FAILBACK}"
 _START_INSTANCE = "If its region returns, start it if it is stopped"
 _UPDATE_KIT = "To update the kit: drengine journal copy"
+_IS_BACK = "The old primary is available again"
+_OLD_NAME = f"an HSM with the old name ({FAILBACK})"
 _MOST_ATTEMPTS = 10
 _MOST_CALLS = 6
 _TYPING_MS = 5000
@@ -57,7 +59,9 @@ _GONE = re.compile(
 """What the team has removed or added itself, or what Azure no longer offers, and so accepts."""
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _SWITCH_PLAN = re.compile(r"drengine plan (?:sqlmi|consumers)-repoint .*? --out \w+\.json")
-_CONFIRM_LOSS = re.compile(r"keys is permanently lost: .*?--input written_off=(\S+)")
+_CONFIRM_LOSS = re.compile(
+    r"(?:keys is permanently lost|rebuild it under a new name): .*?--input written_off=(\S+)"
+)
 _CANCEL_FIRST = re.compile(r"Next: drengine cancel (r-[0-9a-f]+) --reason TEXT +# this plan can't")
 _ADOPT = re.compile(r"--input adopt=(r-[0-9a-f]+)")
 _SIGN_HSM = re.compile(r"sets 'hsm' in drengine\.yaml to the resource id of ([\w-]+)")
@@ -224,7 +228,8 @@ class Operator:
     def _choose_direction(self, terminal: Terminal) -> str:
         """Go back or continue, and keep to that. Finish the switch if the run can't continue."""
         wants_back = "going-back" in self._story or _WAY_BACK in self._passed_on
-        if wants_back or "or 2" not in terminal.prompt:
+        would_lose_keys = f"Only {self._azure.spec.source_hsm} has these key" in terminal.text
+        if wants_back or would_lose_keys or "or 2" not in terminal.prompt:
             self.happened.add("went back")
             return "1"
         if "or 3" in terminal.prompt and "continued" in self.happened:
@@ -411,7 +416,28 @@ class Operator:
             return False
         if self._start_instance():
             return True
-        return any([self._pass_on_tasks(), self._run_planned_tasks()])
+        if self._has_region_returned():
+            return True
+        if self.journal.open_runs:  # no other runbook is started beside a run that has stopped
+            return self._pass_on_tasks()
+        return any([self._pass_on_tasks(), self._run_planned_tasks()]) or self._restore_old_name()
+
+    def _has_region_returned(self) -> bool:
+        """Whether the last screen asks for `recover` after a return, and that has happened."""
+        if self._story.loss != "region-lost" or self._azure.is_region_lost:
+            return False
+        screen = self.terminal.text
+        return any(text in screen and self._is_new(text) for text in (_START_INSTANCE, _IS_BACK))
+
+    def _restore_old_name(self) -> bool:
+        """Fail back, if that is the advice for a consumer whose switch its team has tried."""
+        if _OLD_NAME not in self.terminal.text or "no-kit" in self._story:
+            return False
+        if not (self._is_possible(FAILBACK) and self._is_new(_OLD_NAME)):
+            return False
+        self.run_check()
+        self.fail_back()
+        return True
 
     def _start_instance(self) -> bool:
         """Have a stopped instance started, if the last screen asks for that."""

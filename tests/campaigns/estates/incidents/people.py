@@ -103,7 +103,10 @@ class People:
         """Run `init`, and let everyone join."""
         file = ("--sd-file", self._domain["file"])
         channel = "connected" if "connected" in self._story else "offline"
-        self.create_kit("--hsm", self._azure.spec.source_hsm, *file, "--ceremony", channel)
+        options = ["--hsm", self._azure.spec.source_hsm, *file, "--ceremony", channel]
+        if "narrow-roles" in self._story:  # `init` can't search for it then, and asks
+            options += ["--container-url", self._azure.container_url]
+        self.create_kit(*options)
         codes = [self._join(LEAVER), self._join(COMBINER, *file)]
         for name, key in zip(CUSTODIANS, self._domain["keys"], strict=True):
             codes.append(self._join(name, "--custodian-key", key, "--acknowledge", *file))

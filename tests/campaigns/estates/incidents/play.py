@@ -81,6 +81,7 @@ class _Stage:
         self._lost_hsm = ""
         self._lost_ms = self._down_ms = self._first_call = 0
         self._ends: dict[str, tuple[Truth, int]] = {}
+        self._ended_on: dict[str, str] = {}
         self._judged: set[str] = set()
         self._history = History()
         self._has_kit = "no-kit" not in story
@@ -350,6 +351,7 @@ class _Stage:
         for view in journal.runs:
             if view.root.status.is_over:
                 self._ends.setdefault(view.root_run, (truth, self._down_ms - self._lost_ms))
+                self._ended_on.setdefault(view.root_run, self._operator.machine)
 
     def _judge_upload(self, calls: list[dict[str, Any]]) -> None:
         operator, right_domain = self._operator, fingerprint(self._azure.domain)
@@ -370,7 +372,7 @@ class _Stage:
             if run in self._ends and run not in self._judged:
                 self._judged.add(run)
                 evidence = self._folder / f"evidence-{run}"
-                self._people.do(operator.machine, "report", run, "--out", evidence)
+                self._people.do(self._ended_on[run], "report", run, "--out", evidence)
                 facts = json.loads((evidence / "facts.json").read_bytes())
                 faults += judge.false_verdict(facts, *self._ends[run])
                 if runbook_of(view) != FAILBACK:
