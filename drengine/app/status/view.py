@@ -24,6 +24,7 @@ from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import (
     earlier_recoveries,
+    find_hsm_gone_back_to,
     incident_runs,
     later_production,
     recovery_of,
@@ -490,6 +491,7 @@ class RunFollower:
         self._earlier: list[list[RunTasks]] = []
         self._later: list[RunTasks] = []
         self._needed_hsms: dict[str, str] = {}
+        self._gone_back_to = ""
         self.view = RunView(run)
 
     def advance(self) -> list[tuple[RunState, Record]]:
@@ -552,6 +554,7 @@ class RunFollower:
                 self._later = self._with_server_switches(RunId(view.protection.superseded_by))
         with suppress(JournalDamaged):
             view.later_production = later_production(store, recovery)
+            self._gone_back_to = find_hsm_gone_back_to(store, root) if recovery == root.run else ""
         self._needed_hsms = noted_needed_hsms(store, recovery) | dict(self._find_needed_hsms())
 
     def _find_needed_hsms(self) -> Iterator[tuple[str, str]]:
@@ -596,7 +599,8 @@ class RunFollower:
             for task in tasks
             if task.record.id.startswith(LEFT_BEHIND) and not task.is_done
         }
-        return [replace_outdated(task, self.view.later_production, needed_hsms) for task in tasks]
+        production = self.view.later_production or self._gone_back_to
+        return [replace_outdated(task, production, needed_hsms) for task in tasks]
 
     def _tasks_of_incident(self, recovery: RunId) -> list[RunTasks]:
         return [self._tasks_of(run) for run in incident_runs(self.store, recovery)]

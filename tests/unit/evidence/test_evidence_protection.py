@@ -611,6 +611,7 @@ def end_of_recover(estate, recovery, capsys, kit=None):
         bundles={recovery.run: None},
         late_verdicts=dict,
         asks_gates=False,
+        returned_hsm="",
     )
     result = DriveResult(view, None, (), result_from_evidence(estate.store, view))
     show.show_end(session, result, verbose=False)

@@ -32,6 +32,7 @@ from drengine.model.earlier_releases.tasks import read_sentence
 from drengine.model.follow_up import item_id_of
 from drengine.model.production import HsmSuccession, SuccessionKind
 from drengine.model.read_tasks import tasks_in
+from drengine.model.records import RecordType
 from drengine.model.tasks import LATE_SWITCH, UNTIL_SEARCHED, ManualTask, assumed_hsm, store_tasks
 from drengine.runbook.loader import load_runbook
 from drengine.runbook.step_values import step_values
@@ -423,6 +424,18 @@ def test_going_back_without_a_kit_ends_the_tasks_until_the_consumers_return(esta
     statuses = []
     for later_ms, hsms in enumerate([("lost", "new"), ("new", "lost"), ("lost", "new")], 60_000):
         note_return(estate.store, HsmSuccession(*hsms, recovery.now + later_ms), is_lab=is_lab)
+        statuses += [task.status for task in checklist(estate, recovery)]
+    assert statuses == ["open", "closed", "open"]
+
+
+def test_the_tasks_of_a_cancelled_recovery_end_while_its_consumers_are_switched_back(estate):
+    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=estate.tell.KEYS)
+    recovery.reads("work", outputs=store_tasks([TERRAFORM], "new"))
+    recovery.say(RecordType.RUN_CANCELLED, reason="the region is back")
+    statuses = [task.status for task in checklist(estate, recovery)]
+    for source, target in (("new", "lost"), ("lost", "new")):
+        switch = estate.begin({"switch": "consumer.repoint"}, source_hsm=source, target_hsm=target)
+        estate.finish(switch.does("switch"))
         statuses += [task.status for task in checklist(estate, recovery)]
     assert statuses == ["open", "closed", "open"]
 

@@ -63,6 +63,7 @@ _CONFIRM_LOSS = re.compile(
     r"(?:keys is permanently lost|rebuild it under a new name): .*?--input written_off=(\S+)"
 )
 _CANCEL_FIRST = re.compile(r"Next: drengine cancel (r-[0-9a-f]+) --reason TEXT +# this plan can't")
+_NOTHING_TO_RECOVER = re.compile("there is nothing to recover|it is not lost")
 _ADOPT = re.compile(r"--input adopt=(r-[0-9a-f]+)")
 _SIGN_HSM = re.compile(r"sets 'hsm' in drengine\.yaml to the resource id of ([\w-]+)")
 _SIGN_NEXT_HSM = re.compile(r"Then the owner does the same for ([\w-]+)")
@@ -158,6 +159,13 @@ class Operator:
                 return
             if not (self._is_worth_repeating or self._follow_advice()):
                 return
+
+    def update_kit(self) -> None:
+        """Run the commands that were printed while the kit was down, if `recover` won't do so."""
+        if _NOTHING_TO_RECOVER.search(self.terminal.text) and self.person in self._people.admitted:
+            screens = " ".join(terminal.text for terminal in self.terminals)
+            for run in dict.fromkeys(re.findall(rf"{_UPDATE_KIT} (r-[0-9a-f]+)", screens)):
+                self._people.do(self.machine, "journal", "copy", run, *SIGN)
 
     def fail_back(self) -> None:
         """Return to the first HSM with the commands of runbooks/mhsm-failback.md."""
@@ -431,13 +439,18 @@ class Operator:
 
     def _restore_old_name(self) -> bool:
         """Fail back, if that is the advice for a consumer whose switch its team has tried."""
-        if _OLD_NAME not in self.terminal.text or "no-kit" in self._story:
+        if _OLD_NAME not in self.terminal.text or not self._can_fail_back():
             return False
         if not (self._is_possible(FAILBACK) and self._is_new(_OLD_NAME)):
             return False
         self.run_check()
         self.fail_back()
         return True
+
+    def _can_fail_back(self) -> bool:
+        """A failback needs a new inventory, and the daily job finds the new HSM only in the kit."""
+        has_kit = "no-kit" not in self._story and not self._people.is_kit_down
+        return has_kit and not self._azure.is_region_lost
 
     def _start_instance(self) -> bool:
         """Have a stopped instance started, if the last screen asks for that."""
@@ -499,8 +512,7 @@ class Operator:
     def _run_planned_tasks(self) -> bool:
         """Carry out the tasks that ask for another runbook, such as a new standby."""
         advised = {task.get("command", "") for task in self.tasks()}
-        can_fail_back = not self._azure.is_region_lost and "no-kit" not in self._story
-        if _READ_FAILBACK in advised and can_fail_back and self._is_new(_READ_FAILBACK):
+        if _READ_FAILBACK in advised and self._can_fail_back() and self._is_new(_READ_FAILBACK):
             self.run_check()  # the runbook's page asks for a new inventory first
             self.fail_back()
             return True

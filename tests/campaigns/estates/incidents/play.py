@@ -170,6 +170,7 @@ class _Stage:
             self._room.note("the kit is back")
             if "going home" not in operator.happened:
                 operator.recover()
+                operator.update_kit()
         if "going home" in operator.happened:
             self._new_outage()
         self._judge_ending()
