@@ -95,7 +95,7 @@ steps:
     phase: declare
     gate:
       roles: [hsm-administrator]
-      facts: [earlier, earlier-users, backup-folder, restored-roles]
+      facts: [earlier, earlier-users, backup-folder, backup-origin, restored-roles]
       rules:
         [earlier-backup, keys-lost, LOCKOUT, H05, storage-identity, stopped, T02, earlier-failover,
          kept-values, pipelines]

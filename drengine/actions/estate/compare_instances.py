@@ -136,12 +136,7 @@ async def _compare_protector(
         ]
     if not is_consumer:
         return []
-    views_as_primary = [
-        group for group in recorded_group_views(ctx, instance) if group.get("role") != SECONDARY
-    ]
-    was_secondary = any(
-        is_same_id(str(group.get("secondary")), instance) for group in views_as_primary
-    )
+    was_secondary = _was_secondary(ctx, instance)
     state = await reader.read_instance_by_id(instance, lambda _database: was_secondary)
 
     change = ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=state)
@@ -165,6 +160,16 @@ async def _compare_protector(
     links = [link_command(member, kid) for member in group_members(ctx, instance)]
     commands = (*links, set_protector_command(instance, kid, rotates=False))
     return [replace(change, next=Next.PEOPLE, why=state.reason, commands=commands)]
+
+
+def _was_secondary(ctx: StepContext, instance: str) -> bool:
+    """Whether an instance was a secondary, by the inventory or else by what the recovery saw."""
+    views = recorded_group_views(ctx, instance)
+    secondaries = [str(group.get("secondary")) for group in views if group.get("role") != SECONDARY]
+    plan = ctx.plan.get("reseed")
+    if plan and not views:
+        secondaries = [Pair.from_json(group).secondary for group in plan["recorded"]]
+    return any(is_same_id(secondary, instance) for secondary in secondaries)
 
 
 async def group_changes(ctx: StepContext) -> list[Change]:

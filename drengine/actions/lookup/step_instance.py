@@ -12,7 +12,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import kid_on
 from drengine.errors import InputError
 from drengine.model.catalogue import READ_ROLES
-from drengine.shell import command
+from drengine.shell import command, subscription_option
 
 
 def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:
@@ -41,6 +41,14 @@ def az_instance(ctx: StepContext) -> str:
     group = member.get("resource_group") or "RG"
     name = member.get("name") or "INSTANCE"
     return command("-g {} --mi {}", group, name)
+
+
+def az_subscription(ctx: StepContext) -> str:
+    """Return the option that names the instance's subscription, unless `az_instance` has it."""
+    member = member_of(ctx)
+    if subscription_option(member.get("resource_group")):
+        return ""
+    return subscription_option(member.get("id"))
 
 
 def key_on_target(ctx: StepContext) -> str:

@@ -20,7 +20,11 @@ from drengine.actions.action import (
 )
 from drengine.actions.key_use.instances import instance_of, read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users
-from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
+from drengine.actions.lookup.step_instance import (
+    az_instance,
+    az_subscription,
+    key_on_target,
+)
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec
@@ -32,7 +36,6 @@ from drengine.model.cloud import InstanceKey, Operation
 from drengine.model.findings import block, ok, warn
 from drengine.model.gather import each, gather
 from drengine.model.tasks import ManualTask, task_id
-from drengine.shell import subscription_option
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +184,7 @@ class LinkKeys(Action):
 
     def manual(self, ctx: StepContext) -> str:
         kid = ctx.before.get("kid") or key_on_target(ctx)
-        subscription = subscription_option(member_of(ctx).get("id"))
+        subscription = az_subscription(ctx)
         return f"az sql mi key create {az_instance(ctx)} -k {kid}{subscription}"
 
 

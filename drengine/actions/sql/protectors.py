@@ -28,7 +28,12 @@ from drengine.actions.key_use.instances import (
     read_roles,
     short_name,
 )
-from drengine.actions.lookup.step_instance import az_instance, key_on_target, member_of
+from drengine.actions.lookup.step_instance import (
+    az_instance,
+    az_subscription,
+    key_on_target,
+    member_of,
+)
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
@@ -56,7 +61,7 @@ from drengine.model.ids import group_of
 from drengine.model.key_validation import UNTESTED, KeyValidation
 from drengine.model.service_codes import look_up_code
 from drengine.model.times import MINUTE_MS
-from drengine.shell import command, subscription_option
+from drengine.shell import command
 
 _NOT_ALLOWED_WHILE_INACCESSIBLE: Final = "CMKOperationNotAllowed"
 _KEY_STATE_CODES: Final = (
@@ -479,7 +484,7 @@ class SetProtector(Action):
 
     def manual(self, ctx: StepContext) -> str:
         text = f"az sql mi tde-key set {az_instance(ctx)} -t AzureKeyVault -k {key_on_target(ctx)}"
-        return text + subscription_option(member_of(ctx).get("id"))
+        return text + az_subscription(ctx)
 
 
 def _is_for_secondary(ctx: StepContext) -> bool:

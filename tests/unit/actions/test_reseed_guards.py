@@ -35,7 +35,11 @@ from unit.actions.fake_reseed import (
 )
 
 from drengine.actions.action import PastRun
-from drengine.actions.estate.compare_instances import instance_key_changes, with_validations
+from drengine.actions.estate.compare_instances import (
+    _was_secondary,
+    instance_key_changes,
+    with_validations,
+)
 from drengine.actions.estate.plan_reseed import discover_reseed
 from drengine.actions.estate.reseed import DELETE_GROUP, DROP_COPIES
 from drengine.actions.registry import REGISTRY
@@ -124,6 +128,12 @@ def test_an_instance_without_a_partner_that_was_written_off_is_missing_though_it
     found = missing(ctx)
     assert [one.id for one in found] == [B, f"{B}/databases/hr", f"{B}/databases/orders"]
     assert "az sql midb recover" in found[0].why
+
+
+def test_without_an_inventory_the_recovery_shows_which_instance_was_the_secondary():
+    with_inventory = planned(Azure(), INVENTORY)
+    ctx = replace(with_inventory, inputs={**with_inventory.inputs, "inventory": None})
+    assert [_was_secondary(ctx, instance) for instance in (A, B)] == [False, True]
 
 
 def test_an_instance_that_was_written_off_gets_no_command_and_does_not_count_as_having_its_key():

@@ -130,7 +130,8 @@ class Azure:
         path = f"providers/Microsoft.Authorization/roleDefinitions/{local_role['name']}"
         permissions = [{"dataActions": local_role["dataActions"]}]
         properties = {"roleName": local_role["roleName"], "permissions": permissions}
-        for hsm in self.list_hsms():
+        # After a recovery without a kit, other HSMs are left over, and some can't be used.
+        for hsm in [self.serving_hsm()] if "no-kit" in self._story else self.list_hsms():
             ask_hsm(self.home, hsm, "PUT", path, {"properties": properties})
             self._assign(hsm, job.principal, local_role["name"])
             if "standby" in self._story:

@@ -37,8 +37,10 @@ _OTHER_DOMAIN = "another security domain"
 _READ_FAILBACK = f"drengine explain {FAILBACK}"
 _START_INSTANCE = "If its region returns, start it if it is stopped"
 _UPDATE_KIT = "To update the kit: drengine journal copy"
+_CANCEL_NOT_IN_KIT = "The kit doesn't show this yet"
 _IS_BACK = "The old primary is available again"
 _OLD_NAME = f"an HSM with the old name ({FAILBACK})"
+_NAME_HSM = "shows its deleted HSMs, too. Or name the HSM"
 _MOST_ATTEMPTS = 10
 _MOST_CALLS = 6
 _TYPING_MS = 5000
@@ -64,6 +66,7 @@ _CONFIRM_LOSS = re.compile(
 )
 _CANCEL_FIRST = re.compile(r"Next: drengine cancel (r-[0-9a-f]+) --reason TEXT +# this plan can't")
 _NOTHING_TO_RECOVER = re.compile("there is nothing to recover|it is not lost")
+_READ_SECONDARY = re.compile(r"read its secondary: --input container_url=(\S+)")
 _ADOPT = re.compile(r"--input adopt=(r-[0-9a-f]+)")
 _SIGN_HSM = re.compile(r"sets 'hsm' in drengine\.yaml to the resource id of ([\w-]+)")
 _SIGN_NEXT_HSM = re.compile(r"Then the owner does the same for ([\w-]+)")
@@ -148,12 +151,13 @@ class Operator:
         self._first_call = len(commands.log(self._azure.home))
         for _ in range(_MOST_ATTEMPTS):
             self._is_worth_repeating = False
-            self._start([*self._command(), *input_options(self._inputs)])
+            hsm = ["--hsm", self._azure.spec.source_hsm] if _NAME_HSM in self._passed_on else []
+            self._start([*self._command(), *hsm, *input_options(self._inputs)])
             self._inputs.pop("adopt", None)  # it is for one plan
             self._attend()
             if self.terminal.code == 1 or "Traceback" in self.terminal.screen:
                 raise DeadEnd(f"recover crashed: {self.terminal.last_words()}")
-            if _UPDATE_KIT in self.terminal.text and not self._people.is_kit_down:
+            if _CANCEL_NOT_IN_KIT in self.terminal.text and not self._people.is_kit_down:
                 raise DeadEnd("recover asks for an update of the kit that it can make itself")
             if self._has_left:
                 return
@@ -404,11 +408,16 @@ class Operator:
         if _REPLACE_ENDPOINTS in self.terminal.text and self._is_new(_REPLACE_ENDPOINTS):
             self._replace_endpoints()
             return True
+        secondary = _READ_SECONDARY.search(self.terminal.text)
+        if secondary and self._is_new(secondary[0]):
+            self._inputs["container_url"] = secondary[1]
+            self._inputs["target_container_url"] = self._azure.second_container_url
+            return True
         gone = _GONE.findall(self.terminal.text)
         if gone and "--input accept_missing=ID" in self.terminal.text:
             self._inputs["accept_missing"] = ",".join(gone)
             return True
-        for advice in (_NEXT_RUN_CAN, _WAY_BACK):
+        for advice in (_NEXT_RUN_CAN, _WAY_BACK, _NAME_HSM):
             if advice in self.terminal.text and self._is_new(advice):
                 return True
         if way_back := _SIGN_NEXT_HSM.search(self.terminal.text):
@@ -428,7 +437,24 @@ class Operator:
             return True
         if self.journal.open_runs:  # no other runbook is started beside a run that has stopped
             return self._pass_on_tasks()
-        return any([self._pass_on_tasks(), self._run_planned_tasks()]) or self._restore_old_name()
+        if any([self._pass_on_tasks(), self._run_planned_tasks()]):
+            return True
+        return self._restore_old_name() or self._reseed_manually()
+
+    def _reseed_manually(self) -> bool:
+        """Without an inventory, no run drops a lost copy. Its team does, as the task says."""
+        if "no-kit" not in self._story or "does not reseed it" not in self.terminal.text:
+            return False
+        has_dropped = False
+        for task in self.tasks():
+            lost_copy = re.search(r"the database \S+/(\S+) \(it is Inaccessible", task["title"])
+            instance = re.match(r"az sql midb list (.*?) -o table", task.get("command", ""))
+            if lost_copy and instance and self._is_new(task["title"]):
+                self._azure.wait(minutes=120)
+                has_dropped |= self._run_az(
+                    f"az sql midb delete {instance[1]} -n {lost_copy[1]} -y"
+                )
+        return has_dropped
 
     def _has_region_returned(self) -> bool:
         """Whether the last screen asks for `recover` after a return, and that has happened."""
