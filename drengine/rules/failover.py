@@ -298,11 +298,12 @@ def _warn_of_failover(group: GroupHistory) -> Finding:
     event = _describe_failover(group)
     roles_changed = f"{event}. Its primary is now {new_primary}, not {old_primary}"
     match decide_fail_back(group):
-        # A forced failover is logged, but the roles are those of the inventory.
+        # A forced failover is logged, but no other roles were read. The group has failed back, or
+        # it is gone, and then the recorded primary isn't the present one.
         case FailBack.NOT_NEEDED:
             advice = (
-                f"Don't drop the databases of {old_primary}: they may have writes that"
-                f" {new_primary} lacks."
+                f"Don't drop the databases of {old_primary} or {new_primary}: each may have writes"
+                " that the other lacks."
             )
             return warn(_EARLIER_FAILOVER, event, advice).with_traits()
         case FailBack.IMPOSSIBLE:

@@ -123,7 +123,7 @@ async def firewall_changes(ctx: StepContext) -> list[Change]:
         f"the firewall of {hsm.name}",
         "HSM administrator",
         Next.PEOPLE if differences else Next.NOTHING,
-        commands=tuple(_az_commands(ctx, wanted).splitlines()),
+        commands=tuple(_az_commands(ctx, wanted, _list_extra_addresses(hsm, wanted)).splitlines()),
         why=f"{'; '.join(differences)}. Change it only when all endpoints work"
         if differences
         else "",
@@ -139,8 +139,17 @@ async def firewall_changes(ctx: StepContext) -> list[Change]:
     return [change]
 
 
-def _az_commands(ctx: StepContext, wanted: Mapping[str, Any]) -> str:
-    """Return the commands that set the rules.
+def _list_extra_addresses(hsm: HsmResource, wanted: Mapping[str, Any]) -> list[str]:
+    """Return the IP rules that only the HSM has, such as the operator's during the recovery."""
+    if "ipRules" not in wanted["networkAcls"]:
+        return []
+    allowed = _normalize("ipRules", wanted["networkAcls"]["ipRules"])
+    present = _normalize("ipRules", hsm.network.get("ipRules"))
+    return [address for address in present if address not in allowed]
+
+
+def _az_commands(ctx: StepContext, wanted: Mapping[str, Any], extra: Sequence[str] = ()) -> str:
+    """Return the commands that set the rules, and remove the `extra` IP rules.
 
     `az keyvault` can only set the IP rules of an HSM, so other lists need `az rest`.
     """
@@ -158,6 +167,9 @@ def _az_commands(ctx: StepContext, wanted: Mapping[str, Any]) -> str:
     if addresses := [str(rule["value"]) for rule in acls.get("ipRules") or ()]:
         quoted = " ".join(quote(address) for address in addresses)
         commands += f"\naz keyvault network-rule add {hsm_options} --ip-address {quoted}"
+    if extra:
+        quoted = " ".join(quote(address) for address in extra)
+        commands += f"\naz keyvault network-rule remove {hsm_options} --ip-address {quoted}"
     return commands
 
 

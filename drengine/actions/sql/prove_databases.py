@@ -538,8 +538,19 @@ def _tasks_for_left_out(ctx: StepContext) -> list[ManualTask]:
     without_key = frozenset(list_without_key(ctx.outputs.values()))
     tasks = [_task_for_missing_key(instance) for instance in sorted(without_key)]
     left_out = _left_out_instances(ctx) - without_key
-    if not left_out:
-        return tasks
+    if left_out:
+        tasks.append(_task_for_left_out(ctx, sorted(left_out)))
+    return tasks
+
+
+def _task_for_left_out(ctx: StepContext, instances: Sequence[str]) -> ManualTask:
+    """Return the task of recovering instances with a new plan: a switch, or else a triage."""
+    record_id = task_id("left-out", *instances)
+    text = f"recover the databases of {_format_names(instances)}, which people left out of this run"
+    if not (ctx.inputs.get("source_hsm") and ctx.inputs.get("resource_group")):
+        recover = "drengine recover --hsm {} --class {} --new"
+        triage = command(recover, ctx.target.name, ctx.run_class)
+        return ManualTask(record_id, DATABASE_OWNER, text, triage)
     input_names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
     reused_inputs = {name: ctx.inputs.get(name) for name in input_names}
     reused_inputs["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
@@ -550,13 +561,11 @@ def _tasks_for_left_out(ctx: StepContext) -> list[ManualTask]:
     plan_command = command(
         "drengine plan sqlmi-repoint --class {} {} --out rest.json", ctx.run_class, options
     )
-    text = (
-        f"recover the databases of {_format_names(sorted(left_out))}, which people"
-        " left out of this run. A new plan skips what is already done; with written_off_instances"
-        " and write_off_reason it switches a healthy instance without its unhealthy partner"
+    text += (
+        ". A new plan skips what is already done; with written_off_instances and write_off_reason"
+        " it switches a healthy instance without its unhealthy partner"
     )
-    task = ManualTask(task_id("left-out", *sorted(left_out)), DATABASE_OWNER, text, plan_command)
-    return [*tasks, task]
+    return ManualTask(record_id, DATABASE_OWNER, text, plan_command)
 
 
 def _task_for_missing_key(instance: str) -> ManualTask:

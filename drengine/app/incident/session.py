@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from drengine.actions.consumers.remedy import failback_command
 from drengine.app.decisions.control import cancel_run
@@ -83,7 +83,7 @@ from drengine.app.status.missing_keys import (
     ConsumerWithoutKey,
     list_consumers_without_key,
 )
-from drengine.app.status.next_commands import is_paused, needs_new_plan
+from drengine.app.status.next_commands import find_run_to_replan, is_paused
 from drengine.app.status.planned import UNREADABLE
 from drengine.app.status.recoveries import IncidentRunKind, KnownRun, note_return
 from drengine.app.status.result import read_facts, verdict_of
@@ -114,6 +114,8 @@ from drengine.model.runbook import RunClass
 from drengine.model.silence import Silence
 from drengine.shell import command
 from drengine.text import one_line
+
+_ACCESS_LOST: Final = (Cause.KEY_UNUSABLE, Cause.NO_ROLE)
 
 
 class MissingKeyChoice(Enum):
@@ -635,9 +637,9 @@ class RecoverySession:
     ) -> list[str]:
         """Return the kind and name of each consumer in `without_key` that has lost its key again.
 
-        Until the estate is protected again, those that the recovery left without a key don't count,
-        and none counts if the recovery didn't check its consumers. The recovery is imported from
-        the kit if necessary. If it can't be read, all count.
+        Until the estate is protected again, those that the recovery left without a key count only
+        if they were switched, and none counts if the recovery didn't check its consumers. The
+        recovery is imported from the kit if necessary. If it can't be read, all count.
         """
         left_behind: Mapping[str, HasKey] | None = {}
         if without_key and not self.runs[-1].is_protected:
@@ -652,7 +654,9 @@ class RecoverySession:
         names = []
         for consumer, state in without_key:
             after_recovery = left_behind.get(consumer.id.lower(), HasKey.YES)
-            if after_recovery is HasKey.NO:
+            # Azure accepts a switch to another HSM only with a key that works.
+            was_switched = recovery.source != recovery.target and state.cause in _ACCESS_LOST
+            if after_recovery is HasKey.NO and not was_switched:
                 continue  # it never got its key back
             if after_recovery is HasKey.UNKNOWN and state.cause is Cause.ON_LOST_HSM:
                 continue  # it was never switched
@@ -911,8 +915,8 @@ class RecoverySession:
         for step in failed_steps:
             if (step.error or {}).get("code") == REJECTED:
                 return f"was rejected at the step {step.id}", False
-        if needs_new_plan(view):
-            return f"can't get past the step {failed_steps[0].id}, and needs a new plan", True
+        if find_run_to_replan(view):
+            return "can't succeed, and needs a new plan", True
         changed = describe_changed_input(known, self.request.inputs)
         if changed and not self._driven_runs:
             return changed, True  # scripts have always continued with the original inputs

@@ -90,10 +90,11 @@ def next_commands(view: RunView) -> list[NextCommand]:
     if view.root.handed_to:
         why = "only if the run was never imported there"
         return [next_command("drengine take-over {} --reason TEXT", run, why=why)]
-    if view.owner is None and needs_new_plan(view):
+    failed = find_run_to_replan(view)
+    if failed and view.owner is None:
         why = "this plan can't succeed; cancelling undoes nothing"
         cancel = next_command("drengine cancel {} --reason TEXT", run, why=why)
-        return [cancel, recorded_command(replan_command(view.root), "compares the options again")]
+        return [cancel, recorded_command(replan_command(failed), "compares the options again")]
     commands = [*_leave_out_commands(view), *_remedy_commands(view)]
     for state in view.states.values():
         for step in state.steps.values():
@@ -111,12 +112,14 @@ def next_commands(view: RunView) -> list[NextCommand]:
     return list(dict.fromkeys(commands)) or [watch_command(view)]
 
 
-def needs_new_plan(view: RunView) -> bool:
-    """Return whether a step has failed in a way that no resume gets past."""
+def find_run_to_replan(view: RunView) -> RunState | None:
+    """Return the run or child run with a failure that no resume gets past; None if none."""
     if view.rolls_back:
-        return False
-    failed_steps = filter(_needs_correction, view.root.steps.values())
-    return any(Trait.NEEDS_NEW_PLAN in traits_of_error(step.error or {}) for step in failed_steps)
+        return None
+    for state, step in view.steps_of_open_runs:
+        if _needs_correction(step) and Trait.NEEDS_NEW_PLAN in traits_of_error(step.error or {}):
+            return state
+    return None
 
 
 def watch_command(view: RunView) -> NextCommand:

@@ -128,7 +128,7 @@ class Lost(NamedTuple):
         text: the description with the names of the lost things.
         summary: the description with only their number.
         kind: what Azure removed from databases; None for any other loss.
-        remedy: a sentence on how to undo it; empty if there is none.
+        remedy: a sentence on how to undo it, or how much of it was undone; may be empty.
         is_exclusion: the recovery left these resources out, so they may return.
     """
 
@@ -189,7 +189,24 @@ def incident_losses(
     """
     recorded = dict.fromkeys(loss for facts in runs for loss in losses_of(facts))
     restored = [loss for loss in recorded if _is_restored(loss, comparison)]
-    return IncidentLosses([loss for loss in recorded if loss not in restored], restored)
+    lasting = [loss for loss in recorded if loss not in restored]
+    returned = [name for facts in runs for name in _list_returned(facts, comparison)]
+    if returned:
+        update = f"Since then, the key is available again on {join_names(returned)}."
+        lasting = [loss._replace(remedy=update) if loss.is_exclusion else loss for loss in lasting]
+    return IncidentLosses(lasting, restored)
+
+
+def _list_returned(facts: EvidenceFacts, comparison: ProtectionFacts | None) -> list[str]:
+    """Return the written-off instances that a comparison with the inventory found with a key."""
+    if comparison is None or comparison.key_count is None or facts.users is None:
+        return []
+    count = comparison.key_count
+    lacking = {name.lower() for name in (*count.without_key, *count.unconfirmed)}
+    if len(lacking) != count.total - count.with_key:  # earlier releases recorded no names
+        return []
+    with_key = facts.users.written_off_databases.keys() - lacking
+    return [name for name in facts.recovery_times.written_off if name.lower() in with_key]
 
 
 def _is_restored(loss: Lost, comparison: ProtectionFacts | None) -> bool:

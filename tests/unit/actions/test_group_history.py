@@ -195,6 +195,12 @@ def test_a_second_failover_that_only_the_roles_show_leaves_the_order_unknown():
     assert advice.startswith(f"{FAILBACK_TO_B}   # ONLY if b ")
 
 
+def test_after_a_forced_failover_of_a_group_that_is_gone_neither_side_may_be_dropped():
+    survivor = {"members": [member(A, "Standalone")]}
+    advice = finding_at_gate(Azure(primary="", log={FORCED: BEFORE}), survivor).advice
+    assert "databases of b or a" in advice
+
+
 def test_a_group_that_is_gone_is_not_failed_back():
     survivor = {"members": [member(A, "Standalone")]}
     assert "fail" not in finding_at_gate(Azure(primary="", log={FORCED: BEFORE}), survivor).advice

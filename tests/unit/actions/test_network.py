@@ -170,3 +170,14 @@ def test_the_firewall_task_has_commands_only_when_endpoints_exist(monkeypatch, e
         network.firewall_changes(asked(world, acls, private_endpoints=["/old"]))
     )
     assert [" -g rg " in line for line in change.commands] == [True] * count
+
+
+def test_the_firewall_task_removes_the_address_that_only_the_recovery_needed(monkeypatch):
+    acls = {**PLAIN, "ipRules": [{"value": "10.0.0.1/32"}]}
+    planned = {"firewall": {"networkAcls": acls, "publicNetworkAccess": "Enabled"}}
+    monkeypatch.setattr(network, "planned_network", lambda _: planned)
+    world = World(FULL, private_endpoints=["/new"])
+    (change,) = asyncio.run(network.firewall_changes(asked(world, acls)))
+    assert change.commands[-1] == (
+        "az keyvault network-rule remove --hsm-name target -g rg --ip-address 203.0.113.0/24"
+    )

@@ -251,6 +251,17 @@ def test_an_excluded_instance_is_lost_until_a_comparison_finds_it(
     assert bool(incident_losses([facts], comparison).lasting) is is_lost
 
 
+@pytest.mark.parametrize(("without_key", "named"), [(("mi-b",), ["mi-a"]), ((), [])])
+def test_an_excluded_instance_that_has_returned_is_named_while_another_is_lost(
+    run, steps, without_key, named
+):
+    databases = {"mi-a": 1, "mi-b": 1}
+    facts, _ = run(steps({"written_off_databases": databases}), written_off_instances=[*databases])
+    comparison = ProtectionFacts(facts.run, key_count=KeyCount(3, 4, without_key=without_key))
+    (loss,) = incident_losses([facts], comparison).lasting
+    assert [name for name in databases if name in loss.remedy] == named
+
+
 @pytest.mark.parametrize(
     ("statuses", "logged_minute", "window_minutes", "expected"),
     [

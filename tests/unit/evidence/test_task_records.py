@@ -14,6 +14,7 @@ from support.told_estate import FOLLOW_UP, INCIDENT, RECOVERY, Estate
 
 from drengine.actions.people_work import PEOPLE_WORK, _as_record
 from drengine.actions.registry import CATALOGUE
+from drengine.actions.sql.prove_databases import _task_for_left_out
 from drengine.app.check.left_over import list_hsms_to_delete
 from drengine.app.evidence.corrective_actions import list_actions
 from drengine.app.home import Home
@@ -438,6 +439,12 @@ def test_the_tasks_of_a_cancelled_recovery_end_while_its_consumers_are_switched_
         estate.finish(switch.does("switch"))
         statuses += [task.status for task in checklist(estate, recovery)]
     assert statuses == ["open", "closed", "open"]
+
+
+@pytest.mark.parametrize(("source_hsm", "subcommand"), [("lost", "plan"), (None, "recover")])
+def test_instances_that_were_left_out_get_a_switch_only_from_a_source_hsm(source_hsm, subcommand):
+    task = _task_for_left_out(context(None, inputs={"source_hsm": source_hsm}), ["mi-a"])
+    assert task.commands[0][:2] == ["drengine", subcommand]
 
 
 def test_a_task_loses_its_command_when_an_unfinished_follow_up_has_created_its_resource(estate):

@@ -203,7 +203,13 @@ class _Stage:
         _, is_suggested, options = screens.rpartition("Next: drengine init ")
         if not is_suggested:
             raise DeadEnd("recover doesn't end by suggesting init")
-        self._people.create_kit(*shlex.split(options.splitlines()[0]))
+        words = shlex.split(options.splitlines()[0])
+        # At a terminal, `init` asks for what the recovery didn't need.
+        if "--sd-file" not in words:
+            words += ["--sd-file", self._azure.lab["security_domain"]["file"]]
+        if "--container-url" not in words:
+            words += ["--container-url", self._azure.container_url]
+        self._people.create_kit(*words)
         self._azure.skip_days(1)
         self._daily_check()
 
@@ -426,6 +432,11 @@ class _Stage:
     def _missing_protection(self) -> set[str]:
         azure, hsm = self._azure, self._azure.serving_hsm()
         missing = self._protection - read_protection(azure.home, hsm)
+        # Nothing can know of a version that was in no backup, and that no consumer ever used.
+        knowable = {
+            f"key {key}/{version}" for key, version in self._limits.surviving | self._served
+        }
+        missing = {what for what in missing if not what.startswith("key ") or what in knowable}
         if hsm.endswith("-standby"):  # it serves from its own region
             missing = {what for what in missing if not what.startswith("region ")}
         if (

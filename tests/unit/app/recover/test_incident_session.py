@@ -294,6 +294,19 @@ def test_a_consumer_that_had_its_key_and_is_known_to_lack_it_is_a_new_outage(
     assert session._read_health(RECOVERY) is health
 
 
+@pytest.mark.parametrize(
+    ("cause", "count"), [(Cause.KEY_UNUSABLE, 1), (Cause.NO_ROLE, 1), (Cause.ON_LOST_HSM, 0)]
+)
+def test_a_consumer_that_was_switched_after_the_recovery_can_have_a_new_outage(
+    session, monkeypatch, cause, count
+):
+    disks = Consumer("/Disks", DISK_SET, "disks", "g", "westeurope", "s", "")
+    monkeypatch.setattr(module, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
+    rebuild = replace(RECOVERY, source="old", target="new")
+    session.runs = [rebuild, FOLLOW_UP]
+    assert len(session._consumers_in_new_outage(rebuild, [(disks, KeyState(cause, ""))])) == count
+
+
 def test_a_new_outage_names_each_instance_once(session, monkeypatch):
     instances = [Consumer(f"/{name}", MANAGED_INSTANCE, name, "g", "", "s", "") for name in "ab"]
     azure = AzureState(
