@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from campaigns.estates.generate import HOME
 from campaigns.estates.incidents import colleague, judge
 from campaigns.estates.incidents.azure import FORMER_ADMINISTRATOR, NEW_AUDITOR, Azure
 from campaigns.estates.incidents.estate import UNUSED
@@ -437,6 +438,8 @@ class _Stage:
             f"key {key}/{version}" for key, version in self._limits.surviving | self._served
         }
         missing = {what for what in missing if not what.startswith("key ") or what in knowable}
+        if self._story.loss == "region-lost" and hsm != azure.spec.source_hsm:
+            missing.discard(f"region {HOME}")  # it was rebuilt in another region on purpose
         if hsm.endswith("-standby"):  # it serves from its own region
             missing = {what for what in missing if not what.startswith("region ")}
         if (
