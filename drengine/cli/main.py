@@ -380,6 +380,7 @@ def run(arguments: Sequence[str]) -> int:
     as_json = _wants_json(arguments)
     try:
         _refuse_placeholders(arguments)
+        _refuse_secret_in_reason(arguments)
         exit_code = _call_command(arguments)
     except click.exceptions.Abort as error:
         # Click also turns Ctrl-C into Abort. Only at a prompt is it certain that nothing was sent.
@@ -422,6 +423,21 @@ def _refuse_placeholders(arguments: Sequence[str]) -> None:
             raise click.UsageError(f"{option} {word}: put your own in the place of {word}.")
 
 
+def _refuse_secret_in_reason(arguments: Sequence[str]) -> None:
+    """Refuse a reason or note with a secret, such as a pasted error that has a SAS URL."""
+    for previous, word in pairwise(arguments):
+        if previous not in _FREE_TEXTS and word.partition("=")[0] not in _FREE_TEXTS:
+            continue
+        from drengine.runbook.input_types import looks_secret  # noqa: PLC0415 - slow to load
+
+        if looks_secret(word):
+            raise click.UsageError(
+                "the reason or note contains a SAS, an account key or a private key, which would be"
+                " recorded permanently. Remove it, and run the command again."
+            )
+
+
+_FREE_TEXTS: Final = ("--reason", "--note")
 _PLACEHOLDERS: Final = {"--as": "NAME", "--reason": "TEXT"}
 
 

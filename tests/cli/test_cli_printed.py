@@ -126,6 +126,16 @@ def test_a_word_that_stands_for_a_name_or_a_reason_is_not_recorded(command, stor
     assert not list(told.store.peek_signals(RunId(RUN)))
 
 
+@pytest.mark.parametrize("words", [["--reason", "{}"], ["--reason={}"]])
+def test_a_reason_with_a_sas_is_neither_recorded_nor_repeated(command, story, words):
+    told = story().asks()
+    signature = "c2VjcmV0" * 6
+    reason = f"403 from https://a.blob.core.windows.net/c?sv=2024-11-04&sig={signature}"
+    ended = command("pause", RUN, *(word.format(reason) for word in words))
+    assert (ended.code, signature in ended.out + ended.err) == (2, False)
+    assert not list(told.store.peek_signals(RunId(RUN)))
+
+
 def test_a_folder_without_people_leads_to_the_command_that_enters_them(command, tmp_path):
     (tmp_path / "sealed").mkdir()
     (tmp_path / "sealed" / "attestation.dsse.json").write_text("{}")

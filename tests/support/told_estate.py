@@ -26,7 +26,7 @@ class Estate:
         self.run_class = run_class
         self.tell, self.store, self.count = tell, store, 0
 
-    def begin(self, actions, *, run_class="", runbook="", **inputs):
+    def begin(self, actions, *, run_class="", runbook="", item=None, **inputs):
         self.count += 1
         name = runbook or f"way{self.count}"
         text = f"apiVersion: drengine/v1\nkind: Runbook\nname: {name}\ntitle: A way\nsteps:\n"
@@ -35,7 +35,9 @@ class Estate:
             self.tell.RunClass(run_class or self.run_class), root=text, **inputs
         )
         start = self.tell.START_MS + (self.count - 1) * 60 * self.tell.MINUTE
-        return self.tell.Story(self.store, plan, start=start).create(text=text, actions=actions)
+        return self.tell.Story(self.store, plan, start=start).create(
+            text=text, actions=actions, item=item
+        )
 
     def recover(self, *tasks, marks=None, of_action=(), **inputs):
         """Tell a recovery whose runbook lists `tasks`, and whose own action lists `of_action`."""

@@ -508,28 +508,6 @@ def later_production(store: JournalStore, recovery: RunId) -> str:
     return "" if hsm == own.target else hsm
 
 
-def find_hsm_gone_back_to(store: JournalStore, recovery: RunState) -> str:
-    """Return an abandoned recovery's source, if the last switch since has led back to it.
-
-    Production has never changed then, so `later_production` doesn't show this. The result is empty
-    in all other cases.
-    """
-    own = recovery.first_record
-    source, target = hsms_in(own["inputs"])
-    is_abandoned = recovery.status in (RunStatus.CANCELLED, RunStatus.ROLLED_BACK)
-    if not is_abandoned or source == target:
-        return ""
-    for run in reversed(store.search_first_records(canonical(target), with_routine=False)):
-        if run == recovery.run:
-            break
-        later = store.first_record(run)
-        is_same_estate = later["cloud"]["lab"] == own["cloud"]["lab"]
-        if is_same_estate and later["class"] == own["class"] and has_switched(store, run):
-            has_finished = read_state(store, run).status is RunStatus.FINISHED
-            return source if has_finished and hsms_in(later["inputs"]) == (target, source) else ""
-    return ""
-
-
 def runs_since_leaving(store: JournalStore, recovery: RunId, hsm: str) -> Iterator[RunState]:
     """Yield the finished runs from `hsm` to a recovery's other HSM, since a switch left `hsm`."""
     left_ms = left_behind_ms(store, recovery)

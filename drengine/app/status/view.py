@@ -19,12 +19,12 @@ from drengine.app.status.checklist import (
     replace_outdated,
     working_groups,
 )
-from drengine.app.status.ended_tasks import find_proved_copy
+from drengine.app.status.ended_tasks import TaskEnding, find_proved_copy
+from drengine.app.status.later_switches import find_hsm_gone_back_to, find_switched_consumers
 from drengine.app.status.planned import UNREADABLE, runbook_in
 from drengine.app.status.protection import Protection, protection_of
 from drengine.app.status.recoveries import (
     earlier_recoveries,
-    find_hsm_gone_back_to,
     incident_runs,
     later_production,
     recovery_of,
@@ -621,7 +621,9 @@ class RunFollower:
         ticked = {task: note.actor.rpartition(":")[2] for task, note in view.done_notes.items()}
         working = working_groups(view.states.values())
         left_behind = left_behind_tasks(self.store, run)
-        endings = {}
+        endings: dict[str, TaskEnding] = {}
+        with suppress(JournalDamaged):
+            endings.update(find_switched_consumers(self.store, view.root, view.manual_tasks))
         for task in left_behind:
             with suppress(JournalDamaged):
                 later_runs = runs_since_leaving(self.store, run, task.resource)

@@ -441,6 +441,20 @@ def test_the_tasks_of_a_cancelled_recovery_end_while_its_consumers_are_switched_
     assert statuses == ["open", "closed", "open"]
 
 
+def test_a_later_switch_ends_a_cancelled_recoverys_task_only_for_its_own_consumer(estate):
+    tasks = [
+        ManualTask(name, "", f"switch {name}", kinds=("consumers",), resource=f"/x/{name}")
+        for name in ("Files", "disks")
+    ]
+    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=estate.tell.KEYS)
+    recovery.reads("work", outputs=store_tasks(tasks, "new"))
+    recovery.say(RecordType.RUN_CANCELLED, reason="the region is back")
+    actions = {"switch": "consumer.repoint"}
+    switch = estate.begin(actions, source_hsm="lost", target_hsm="new", item={"id": "/x/files"})
+    estate.finish(switch.does("switch"))
+    assert [task.status for task in checklist(estate, recovery)] == ["closed", "open"]
+
+
 @pytest.mark.parametrize(("source_hsm", "subcommand"), [("lost", "plan"), (None, "recover")])
 def test_instances_that_were_left_out_get_a_switch_only_from_a_source_hsm(source_hsm, subcommand):
     task = _task_for_left_out(context(None, inputs={"source_hsm": source_hsm}), ["mi-a"])
