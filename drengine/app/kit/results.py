@@ -51,7 +51,7 @@ from drengine.kit.succession import (
     read_succession,
 )
 from drengine.kit.version import OPERATOR, OWNER
-from drengine.model.canonical import sha256_hex
+from drengine.model.canonical import JsonObject, sha256_hex
 from drengine.model.facts import EvidenceFacts
 from drengine.model.first_record import as_first_record
 from drengine.model.ids import RunId
@@ -302,8 +302,13 @@ def record_empty_return(kit: Kit, store: JournalStore, run: RunId, signer: Signe
         journal = _find_approved_journal(kit, store, run, operator, SuccessionKind.SWITCH)
         way_back = replace(_verified_run(kit, journal, operator), kind=SuccessionKind.RETURN)
         if way_back in read_production(kit, [way_back]).returns:
-            body = {"run": run, "journal": kit.put_object(journal), "is_return": True}
-            kit.put_record(_SWITCHES, body, signer)
+            _put_return(kit, {"run": run, "journal": kit.put_object(journal)}, signer)
+
+
+def _put_return(kit: Kit, switch: JsonObject, signer: Signer) -> None:
+    # Only a run's newest record counts, and that of its switch may be of this very millisecond.
+    now_ms = kit.home.clock().now_ms()
+    kit.put_record(_SWITCHES, {**switch, "is_return": True}, signer, after_ms=now_ms)
 
 
 def record_return(kit: Kit, source: str, target: str, signer: Signer) -> None:
@@ -325,7 +330,7 @@ def record_return(kit: Kit, source: str, target: str, signer: Signer) -> None:
         return
     for run, body in kit.parse_records(_SWITCHES, lambda record: (record.body["run"], record.body)):
         if run == way_back.run:
-            kit.put_record(_SWITCHES, {**body, "is_return": True}, signer)
+            _put_return(kit, body, signer)
             return
 
 

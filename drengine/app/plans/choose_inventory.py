@@ -20,6 +20,7 @@ from drengine.files import read_file
 from drengine.journal.store import JournalStore
 from drengine.model.addresses import hsm_name
 from drengine.model.backup_folders import (
+    folder_time_ms,
     recorded_container,
     recorded_folders,
 )
@@ -98,8 +99,11 @@ def choose_inventory(
             return -inventory.taken_ms
         return abs(inventory.taken_ms - backup_ms)
 
+    # The time of a loss is rounded down to the second.
     before_loss = [
-        inventory for inventory in inventories if began_ms is None or inventory.taken_ms <= began_ms
+        inventory
+        for inventory in inventories
+        if began_ms is None or inventory.taken_ms // 1000 <= began_ms // 1000
     ]
     candidates = before_loss or inventories
     if backup_ms is not None:
@@ -109,7 +113,12 @@ def choose_inventory(
             for inventory in candidates
             if 0 <= inventory.taken_ms - backup_ms <= _SAME_CHECK_MS
         ]
-        candidates = of_same_check or candidates
+        with_backup = [
+            inventory
+            for inventory in of_same_check
+            if backup_ms in map(folder_time_ms, inventory.folders)
+        ]
+        candidates = with_backup or of_same_check or candidates
     return min(candidates, key=distance, default=None)
 
 

@@ -846,6 +846,17 @@ def test_a_switch_is_backed_up_and_a_return_needs_a_former_production_hsm(site, 
     assert served(site).hsm == production
 
 
+def test_a_return_is_dated_after_a_switch_of_the_same_millisecond(site):
+    recover(site)
+    recover(site, "second", HSM, folder="switches", action="proof.databases")
+    with site.open() as kit:
+        (switch,) = kit.records("switches")
+        with patch.object(type(kit.home), "clock", return_value=Mock(now_ms=lambda: switch.at_ms)):
+            results.record_return(kit, "second", HSM, signer("otto"))
+            kit.flush()
+            assert [record.at_ms - switch.at_ms for record in kit.records("switches")] == [1, 0]
+
+
 def test_a_return_needs_an_approval_even_if_no_consumer_was_switched(site):
     first = Mock()
     first.name = HSM

@@ -255,6 +255,9 @@ class Operator:
         begun = re.findall(r"Option (\d+): Continue the rebuild", terminal.text)
         if "colleague" in self._story and begun and f"option {begun[-1]}" not in terminal.prompt:
             return str(begun[-1])
+        is_standby_stale = "newer than the standby's keys" in terminal.text
+        if is_standby_stale and "option 1" in terminal.prompt and "Option 2:" in terminal.text:
+            return "2"
         if "operator_addresses" in self._inputs or not _UNREACHABLE.search(terminal.text):
             return "y"
         self._inputs["operator_addresses"] = Settings().client_address

@@ -440,8 +440,9 @@ class _Stage:
         missing = {what for what in missing if not what.startswith("key ") or what in knowable}
         if self._story.loss == "region-lost" and hsm != azure.spec.source_hsm:
             missing.discard(f"region {HOME}")  # it was rebuilt in another region on purpose
-        if hsm.endswith("-standby"):  # it serves from its own region
-            missing = {what for what in missing if not what.startswith("region ")}
+        if "-standby" in hsm or "-sb" in hsm:  # a standby has its own region and its own marks
+            own = ("region ", "tag drengine-standby")
+            missing = {what for what in missing if not what.startswith(own)}
         if (
             self._story.loss in _FORECASTS
             and find_newest_backup_ms(azure.home, hsm) < self._lost_ms

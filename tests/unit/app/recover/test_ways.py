@@ -25,6 +25,7 @@ from drengine.app.recover.options import (
     lost_hsm_candidates,
 )
 from drengine.app.recover.safeguards import left_over_database_warnings
+from drengine.model.backup_folders import folder_time_ms
 from drengine.model.cloud import DeletedHsm, HsmDeletion, HsmResource
 from drengine.model.consumers import DISK_SET
 from drengine.model.key_state import Cause, KeyState
@@ -213,6 +214,21 @@ def test_the_inventory_nearest_to_the_backup_is_taken_unless_it_is_from_after_th
 def test_the_inventory_that_follows_a_backup_is_preferred_to_a_nearer_one_before_it():
     of_init, of_check = inventory(61), inventory(58)
     assert choose_inventory([of_init, of_check], BEGAN - 60 * MINUTE, BEGAN) == of_check
+
+
+def test_the_inventory_that_lists_the_backup_beats_one_from_while_it_was_taken():
+    name = "mhsm-prod-2026123123290200"
+    backup_ms = folder_time_ms(name)
+    meanwhile = ChosenInventory("init", backup_ms + 1000, {}, {}, ())
+    of_check = ChosenInventory("check", backup_ms + MINUTE, {}, {}, (), folders=[name])
+    assert choose_inventory([meanwhile, of_check], backup_ms, None) == of_check
+
+
+@pytest.mark.parametrize(("later_ms", "chosen"), [(195, "today"), (1000, "yesterday")])
+def test_an_inventory_from_the_second_of_the_loss_is_from_before_it(later_ms, chosen):
+    yesterday = ChosenInventory("yesterday", BEGAN - 1440 * MINUTE, {}, {}, ())
+    today = ChosenInventory("today", BEGAN + later_ms, {}, {}, ())
+    assert choose_inventory([yesterday, today], None, BEGAN).path == chosen
 
 
 def test_the_security_domain_is_the_one_of_the_inventory_or_the_only_one():
