@@ -24,7 +24,7 @@ from drengine.actions.hsm.grants import grant_command
 from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.actions.lookup.lineage import lost_hsms
+from drengine.actions.lookup.lineage import earlier_inventory, lost_hsms
 from drengine.actions.lookup.target import key_parts, kid_on
 from drengine.actions.lookup.target_keys import IF_KEY_IS_MISSING, describe_missing_version
 from drengine.actions.sql.compare_settings import (
@@ -186,6 +186,10 @@ async def group_changes(ctx: StepContext) -> list[Change]:
     lost_instance_ids = [
         instance["id"] for instance in instances if await is_still_written_off(ctx, instance["id"])
     ]
+    instances = [
+        _as_last_recorded(ctx, instance) if instance["id"] in lost_instance_ids else instance
+        for instance in instances
+    ]
     databases = await each(
         lambda instance: _database_changes(ctx, instance, lost_instance_ids, reseeded), instances
     )
@@ -196,6 +200,18 @@ async def group_changes(ctx: StepContext) -> list[Change]:
         if instance["id"] in lost_instance_ids and instance["id"].lower() not in paired
     ]
     return [*groups, *standalone, *chain.from_iterable(databases)]
+
+
+def _as_last_recorded(ctx: StepContext, lost: InstanceEntry) -> InstanceEntry:
+    """Return a lost instance with its databases and keys. Inventories since its loss lack it."""
+    recovery = ctx.plan.get("recovery")
+    if "databases" in lost or not recovery:
+        return lost
+    for loss in recovery.get("earlier") or ():
+        for recorded in recorded_instances(earlier_inventory(ctx, loss["inventory"])):
+            if is_same_id(recorded["id"], lost["id"]):
+                return {**recorded, "id": lost["id"]}
+    return lost
 
 
 def _written_off_instances(ctx: StepContext) -> list[str]:
@@ -239,6 +255,9 @@ def _lost_instance(ctx: StepContext, recorded: InstanceEntry) -> Change:
         " role and link every key version with these commands, and geo-restore each database there"
         " (az sql midb recover)"
     )
+    recovery = ctx.plan.get("recovery")
+    if recovery and recovery.get("earlier"):  # `recover` asks only about the last recovery
+        why += ". If recover offers no switch for the returned instance, use sqlmi-repoint"
     uris = [(recorded.get("protector") or {}).get("uri") or ""]
     uris += [key.get("uri") or "" for key in objects_in(recorded.get("keys"))]
     hsms = (*lost_hsms(ctx), ctx.target)

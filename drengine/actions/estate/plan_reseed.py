@@ -242,7 +242,8 @@ async def _find_still_lost(
 
     An instance is back if it responds, and was switched to the production HSM. Azure may show the
     last known state of a lost instance, so a protector on an HSM with the old name proves nothing,
-    unless a run in between, such as a failback, has found it on another HSM.
+    unless a run in between, such as a failback, has found it on another HSM, or that HSM was lost
+    with the same region, and serves again.
 
     Parameters:
         runs: the recoveries and their child runs. The first is the one that is followed up.
@@ -259,10 +260,14 @@ async def _find_still_lost(
         if str(_inputs(run).get("source_hsm") or "").lower() not in ("", production.name.lower())
         for name in _written_off_by(run)
     }
+    lost_with_production = {
+        name for run in runs if _lost_region_of(run, production) for name in _written_off_by(run)
+    }
+    provable = of_other_hsm | lost_with_production
     candidates = [
         instance
         for instance in lost
-        if is_among(instance, of_other_hsm) or _was_seen_elsewhere(runs, instance, production)
+        if is_among(instance, provable) or _was_seen_elsewhere(runs, instance, production)
     ]
     back = set()
     for instance in sorted(await find_responding(ctx.cloud, candidates, ctx.where.hsm_suffix)):
@@ -276,6 +281,15 @@ async def _find_still_lost(
         return bool(named) and named <= back  # instances in two resource groups can share a name
 
     return sorted(name for name in names if not is_back(name))
+
+
+def _lost_region_of(run: PastRun, hsm: NamedHsm) -> bool:
+    """Whether a run has replaced an HSM because its region, and no other, was lost."""
+    declared = run.plan.get("declared")
+    if not isinstance(declared, Mapping) or declared.get("regions") != [declared.get("region")]:
+        return False
+    source, target = (str(_inputs(run).get(name)).lower() for name in ("source_hsm", "target_hsm"))
+    return source == hsm.name.lower() != target
 
 
 def _was_seen_elsewhere(runs: Sequence[PastRun], instance: str, production: NamedHsm) -> bool:

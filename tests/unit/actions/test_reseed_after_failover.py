@@ -177,15 +177,16 @@ def test_a_former_primary_that_was_written_off_is_reseeded_only_with_the_tag_aft
     assert (pair["copies"], pair["discards_writes"]) == (list(NAMES), first_primary == B)
 
 
+def past_run(created_ms: int, plan: Any, **inputs: Any) -> Any:
+    state = SimpleNamespace(created_ms=created_ms, first_record={"inputs": inputs})
+    return SimpleNamespace(state=state, plan=plan)
+
+
 @pytest.mark.parametrize(
     ("seen_on", "seen_ms", "still_lost"),
     [("new", 3, []), ("target", 3, ["b"]), ("new", 1, ["b"]), ("", 3, ["b"])],
 )
 def test_a_written_off_instance_is_back_once_a_failback_has_moved_it(seen_on, seen_ms, still_lost):
-    def past_run(created_ms: int, plan: Any, **inputs: Any) -> Any:
-        state = SimpleNamespace(created_ms=created_ms, first_record={"inputs": inputs})
-        return SimpleNamespace(state=state, plan=plan)
-
     uri = f"https://{seen_on}.managedhsm.azure.net/keys/tde/1" if seen_on else ""
     member = {"id": B, "protector": {"uri": uri}}
     runs = [
@@ -194,4 +195,21 @@ def test_a_written_off_instance_is_back_once_a_failback_has_moved_it(seen_on, se
         ),
         past_run(2, {}, source_hsm="target", target_hsm="new", written_off_instances=["b"]),
     ]
+    assert asyncio.run(plan_reseed._find_still_lost(planned(Azure()), runs, [A, B])) == still_lost
+
+
+@pytest.mark.parametrize(
+    ("declared", "still_lost"),
+    [
+        ({"region": "west", "regions": ["west"]}, []),
+        ({"region": None, "regions": ["west"]}, ["b"]),
+        ({"region": "west", "regions": ["north", "west"]}, ["b"]),
+    ],
+)
+def test_an_instance_that_never_moved_is_back_when_the_hsm_of_its_region_serves_again(
+    declared, still_lost
+):
+    failback = past_run(2, {}, source_hsm="new", target_hsm="target")
+    inputs = {"source_hsm": "target", "target_hsm": "new", "written_off_instances": ["b"]}
+    runs = [failback, past_run(1, {"declared": declared}, **inputs)]
     assert asyncio.run(plan_reseed._find_still_lost(planned(Azure()), runs, [A, B])) == still_lost

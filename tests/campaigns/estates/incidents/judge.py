@@ -192,7 +192,7 @@ def false_counts(screen: str, truth: Truth, target: str) -> Iterator[str]:
     """The last counts of consumers and databases are the lab's, written-off ones included."""
     running, lacking = _list_counted(truth), _list_without_key(truth)
     most = len(running) - len(lacking)
-    fewest = most - len(_list_not_switched(truth, target))
+    fewest = most - len(_list_unprovable(screen, truth, target))
     for with_key, total in _present_counts(screen):
         if not fewest <= int(with_key) <= most or int(total) != len(running):
             yield (
@@ -217,14 +217,25 @@ def false_headline(screen: str, truth: Truth, target: str) -> Iterator[str]:
     for headline in _HEADLINE.findall(screen)[-1:]:
         if headline == "recovered" and lacking:
             yield f"the headline says recovered, but {', '.join(lacking)} can't use the key"
-        if headline == "partly recovered" and not (lacking or _list_not_switched(truth, target)):
+        if headline == "partly recovered" and not (
+            lacking or _list_unprovable(screen, truth, target)
+        ):
             yield "the headline says partly recovered, but every consumer has its key"
 
 
-def _list_not_switched(truth: Truth, target: str) -> list[User]:
-    """Return who works with another HSM than the recovery's. No run proves their key."""
+def _list_unprovable(screen: str, truth: Truth, target: str) -> list[User]:
+    """Return who has a key that no run proves.
+
+    That is a key of another HSM than the recovery's, or of one that has left a disk's region. The
+    lab keeps such a disk working, but Azure's documents don't promise that.
+    """
+    outside_region = re.findall(r"([\w-]+):? \(?the HSM isn't in its region", screen)
     working = (user for user in consumers(truth) if user.has_key and not user.is_in_lost_region)
-    return [user for user in working if any(hsm != target for hsm, _, _ in user.needs)]
+    return [
+        user
+        for user in working
+        if user.name in outside_region or any(hsm != target for hsm, _, _ in user.needs)
+    ]
 
 
 def _list_counted(truth: Truth) -> list[User]:

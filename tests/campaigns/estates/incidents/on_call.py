@@ -40,7 +40,7 @@ _UPDATE_KIT = "To update the kit: drengine journal copy"
 _CANCEL_NOT_IN_KIT = "The kit doesn't show this yet"
 _IS_BACK = "The old primary is available again"
 _OLD_NAME = f"an HSM with the old name ({FAILBACK})"
-_NAME_HSM = "shows its deleted HSMs, too. Or name the HSM"
+_NAME_HSM = "Or name the HSM"
 _MOST_ATTEMPTS = 10
 _MOST_CALLS = 6
 _TYPING_MS = 5000
@@ -244,7 +244,8 @@ class Operator:
         if wants_back or would_lose_keys or "or 2" not in terminal.prompt:
             self.happened.add("went back")
             return "1"
-        if "or 3" in terminal.prompt and "continued" in self.happened:
+        cannot_continue = "continued" in self.happened or _IS_BACK in self._passed_on
+        if "or 3" in terminal.prompt and cannot_continue:
             return "3"
         choice = self._story.chance("direction").choice(("went back", "continued"))
         self.happened.add(choice)

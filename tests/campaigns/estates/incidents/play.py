@@ -112,6 +112,7 @@ class _Stage:
         story, azure, people = self._story, self._azure, self._people
         if self._has_kit:
             people.adopt()
+            azure.wait(minutes=1)  # or the lab's first backup and the check's have the same second
         changes = {
             "key-rotated": azure.rotate_key,
             "consumer-added": azure.add_instance,
