@@ -429,7 +429,7 @@ class Operator:
                 self._people.sign_production_hsm(hsm)
             return False
         has_others_acted = not self._story.ingredients.isdisjoint(list_ingredients(MEANWHILE))
-        if has_others_acted and self._follow_refusal():
+        if (has_others_acted or "wrong-domain" in self._story) and self._follow_refusal():
             return True
         if self._have_production_signed():
             return True
