@@ -271,6 +271,7 @@ def judged_as(facts, monkeypatch):
     facts.losses = ()
     monkeypatch.setattr(collect, "collect", lambda *_, **__: facts)
     monkeypatch.setattr(outcome, "lines_at_end", lambda _: ())
+    monkeypatch.setattr(outcome, "losses_of", lambda _: ())
     monkeypatch.setattr(outcome, "key_count_of", lambda _: None)
     monkeypatch.setattr("drengine.evidence.report.times.describe_downtime", lambda _: "")
     monkeypatch.setattr(outcome, "reservation", lambda _: "")

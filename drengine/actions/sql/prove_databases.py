@@ -547,12 +547,12 @@ def _task_for_left_out(ctx: StepContext, instances: Sequence[str]) -> ManualTask
     """Return the task of recovering instances with a new plan: a switch, or else a triage."""
     record_id = task_id("left-out", *instances)
     text = f"recover the databases of {_format_names(instances)}, which people left out of this run"
-    if not (ctx.inputs.get("source_hsm") and ctx.inputs.get("resource_group")):
-        recover = "drengine recover --hsm {} --class {} --new"
-        triage = command(recover, ctx.target.name, ctx.run_class)
-        return ManualTask(record_id, DATABASE_OWNER, text, triage)
     input_names = ("source_hsm", "target_hsm", "resource_group", "incident_at")
     reused_inputs = {name: ctx.inputs.get(name) for name in input_names}
+    hsm = reused_inputs["target_hsm"]
+    if hsm and not reused_inputs["resource_group"]:  # a switch needs that input
+        triage = command("drengine recover --hsm {} --class {} --new", hsm, ctx.run_class)
+        return ManualTask(record_id, DATABASE_OWNER, text, triage)
     reused_inputs["inventory"] = (ctx.inputs.get("inventory") or {}).get("path")
     options = []
     for name, input_value in reused_inputs.items():

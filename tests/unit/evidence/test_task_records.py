@@ -455,9 +455,9 @@ def test_a_later_switch_ends_a_cancelled_recoverys_task_only_for_its_own_consume
     assert [task.status for task in checklist(estate, recovery)] == ["closed", "open"]
 
 
-@pytest.mark.parametrize(("source_hsm", "subcommand"), [("lost", "plan"), (None, "recover")])
-def test_instances_that_were_left_out_get_a_switch_only_from_a_source_hsm(source_hsm, subcommand):
-    task = _task_for_left_out(context(None, inputs={"source_hsm": source_hsm}), ["mi-a"])
+@pytest.mark.parametrize(("group", "subcommand"), [("rg", "plan"), (None, "recover")])
+def test_instances_that_were_left_out_get_a_switch_only_if_it_can_be_planned(group, subcommand):
+    task = _task_for_left_out(context(None, inputs={"resource_group": group}), ["mi-a"])
     assert task.commands[0][:2] == ["drengine", subcommand]
 
 
