@@ -100,7 +100,8 @@ class WatchedNight(Night):
 
     def compare_report(self, incident, tasks, written):
         self.browser.get(f"file://{written['report']}")
-        assert self.browser.title.endswith(f": {incident['state']}")
+        assert self.browser.title.split()[-1] == incident["state"]
+        assert "not protected" not in self.browser.title
         assert counts_in(self.text_of("#counts")) == counts_of(incident)
         assert names_in(self.text_of("#waits")) == people_of(incident)
         assert self.text_of("#open-tasks .big") == str(len(tasks))
