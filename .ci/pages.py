@@ -19,18 +19,18 @@ from typing import Final
 
 import click
 
-from drengine.app.init.roles import JOB_RUNBOOKS, OPERATOR_RUNBOOKS, action_specs, job_actions
-from drengine.app.kit.runbooks import Runbooks
-from drengine.app.library import catalogue
+from drengine.actions.rules.placement import role_allowing
 from drengine.cli.main import SHOWS_ALL, cli
 from drengine.cli.runbooks.explain import SCOPES
-from drengine.installation import runbook_folder
+from drengine.common.error_codes import CODES, EXIT_CODES
+from drengine.common.installation import runbook_folder
+from drengine.estate.azure_error_codes import DEFAULT, TABLE
+from drengine.estate.hsm.roles import roles_for
+from drengine.host.runbooks.library import catalogue
+from drengine.kit.runbooks import Runbooks
 from drengine.lab import settings
-from drengine.model.catalogue import ActionSpec
-from drengine.model.codes import CODES, EXIT_CODES
-from drengine.model.hsm_roles import roles_for
-from drengine.model.service_codes import DEFAULT, TABLE
-from drengine.rules.placing import role_allowing
+from drengine.protect.init.roles import JOB_RUNBOOKS, OPERATOR_RUNBOOKS, action_specs, job_actions
+from drengine.runbook.types.catalogue import ActionSpec
 
 _GENERATED: Final = re.compile(r"(<!-- generated: ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _REFRESH: Final = "mhsm-standby-refresh"

@@ -17,10 +17,17 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.errors import DrError, GuardError, StepFailed, UnknownOutcome, Waiting
-from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
-from drengine.model.findings import Finding, Findings, block, ok, warn
-from drengine.rules.contract import Rule, RuleContext
+from drengine.actions.rules.contract import Rule, RuleContext
+from drengine.common.errors import DrError, GuardError, StepFailed, UnknownOutcome, Waiting
+from drengine.runbook.types.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+)
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 
 __all__ = [
     "Absent",

@@ -21,27 +21,27 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, cast
 
-from drengine import failpoints
 from drengine.actions.action import Action, Registry, StepContext
+from drengine.actions.rules.contract import Rule
 from drengine.azure.ports import Cloud
-from drengine.engine.create_run import create_run
-from drengine.engine.driver import drive
-from drengine.engine.environment import Environment
-from drengine.errors import DrError
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.canonical import sha256_hex
-from drengine.model.catalogue import Catalogue, Repeat
-from drengine.model.cloud import Exchange
-from drengine.model.findings import ok
-from drengine.model.ids import RunId
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.plan_summary import PlanSummary
-from drengine.model.records import Signal
-from drengine.model.run import RunState, StepState, StepStatus, UndoStatus
-from drengine.model.runbook import Runbook, RunClass
-from drengine.model.secret import Secret
-from drengine.rules.contract import Rule
-from drengine.runbook.loader import load_runbook
+from drengine.common import failpoints
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
+from drengine.driver.create_run import create_run
+from drengine.driver.environment import Environment
+from drengine.driver.loop import drive
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Signal
+from drengine.engine.state.run import RunState, StepState, StepStatus, UndoStatus
+from drengine.estate.azure_resources import Exchange
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.catalogue import Catalogue, Repeat
+from drengine.runbook.types.findings import ok
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.plan_summary import PlanSummary
+from drengine.runbook.types.runbook import Runbook, RunClass
 
 RUN: Final = RunId("r-000000000001")
 _RUNBOOK_TEXT: Final = """

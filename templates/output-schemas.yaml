@@ -1,4 +1,4 @@
-# What `drengine schema COMMAND` publishes. drengine/app/output_schemas.py expands it.
+# What `drengine schema COMMAND` publishes. drengine/cli/output_schemas.py expands it.
 #
 #   key: TYPE - description    always present; `key?` may be absent
 #   TYPE                       a JSON type, an object below, or an enumeration of the code

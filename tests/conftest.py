@@ -30,7 +30,7 @@ from support.launcher import GUARD, LEAK_LOG, shortcuts
 from support.postgres_server import NoPostgres, PostgresServer, running
 
 from drengine.cli import output
-from drengine.keyfiles import encryption
+from drengine.common.keyfiles import encryption
 
 hypothesis.settings.register_profile(
     "busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]

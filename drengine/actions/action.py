@@ -1,8 +1,8 @@
 """Define actions, the things that runbook steps do, and the context that they run in.
 
-An action is a subclass of `Action` with an `ActionSpec` (see `model/catalogue.py`). The class does
-the work: `probe` checks whether it is already done, `start` sends the request once, and `verify`
-reads the result back. Only `verify` decides whether the step succeeded.
+An action is a subclass of `Action` with an `ActionSpec` (see `runbook/types/catalogue.py`). The
+class does the work: `probe` checks whether it is already done, `start` sends the request once, and
+`verify` reads the result back. Only `verify` decides whether the step succeeded.
 
 The spec is the one place where an action declares what it needs: its parameters, the inputs that it
 reads, its Azure permissions, what it creates, and when it can't be undone. Validation, the plan and
@@ -35,23 +35,23 @@ from dataclasses import KW_ONLY, dataclass, field
 from functools import cached_property
 from typing import Any, ClassVar, Final, Protocol
 
+from drengine.actions.rules.contract import Rule, RuleContext
+from drengine.actions.shapes.plan import Discovered
 from drengine.azure.ports import Cloud
-from drengine.errors import DrError, GuardError, InternalError, StepFailed
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import NO_NEEDS, ActionSpec, Needs, Parameter
-from drengine.model.cloud import Operation, OperationState, OperationStatus
-from drengine.model.findings import Findings
-from drengine.model.ids import RunId
-from drengine.model.lineage import Lineage
-from drengine.model.run import RunState, StepState
-from drengine.model.runbook import RunClass
-from drengine.model.secret import Secret
-from drengine.model.shapes.members import result_shape
-from drengine.model.shapes.plan import Discovered
-from drengine.model.traits import Trait
-from drengine.rules.contract import Rule, RuleContext
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import DrError, GuardError, InternalError, StepFailed
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
+from drengine.common.shell import command
+from drengine.common.traits import Trait
+from drengine.engine.state.run import RunState, StepState
+from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
+from drengine.estate.hsm.lineage import Lineage
+from drengine.runbook.types.catalogue import NO_NEEDS, ActionSpec, Needs, Parameter
+from drengine.runbook.types.findings import Findings
+from drengine.runbook.types.runbook import RunClass
+from drengine.runbook.types.shape_members import result_shape
 
 GRACE_SECONDS: Final = 5.0
 

@@ -15,15 +15,15 @@ from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.find_hsm import responds
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.replacement import read_source_replacement
-from drengine.errors import AzureError
-from drengine.model.addresses import hsm_name
-from drengine.model.catalogue import Parameter
-from drengine.model.ids import region_key
-from drengine.model.inventory import Inventory
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.known_inputs import as_names
-from drengine.model.shapes.declared_loss import DeclaredLoss
-from drengine.model.times import is_same_time
+from drengine.actions.shapes.declared_loss import DeclaredLoss
+from drengine.common.addresses import hsm_name
+from drengine.common.errors import AzureError
+from drengine.common.ids import region_key
+from drengine.common.times import is_same_time
+from drengine.estate.inventory import Inventory
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.catalogue import Parameter
+from drengine.runbook.types.known_inputs import as_names
 
 DECLARED: Final = Parameter(
     "declared", "the lost regions, as `region.declared` found them", required=False, type="object"

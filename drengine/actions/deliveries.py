@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from drengine.keyfiles.wrapping import has_private_key
-from drengine.model.canonical import JsonObject, sha256_hex
-from drengine.model.findings import Findings, block, ok
+from drengine.common.canonical_json import JsonObject, sha256_hex
+from drengine.common.keyfiles.wrapping import has_private_key
+from drengine.common.text import UnknownEncoding, decode_text
 from drengine.runbook.input_types import looks_secret
-from drengine.text import UnknownEncoding, decode_text
+from drengine.runbook.types.findings import Findings, block, ok
 
 NOTE: Final = "note"
 MAX_FILE_BYTES: Final = 16 * 1024 * 1024

@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
-from drengine.actions.cached_reads import without_cached_responses
 from drengine.actions.declared_loss import read_declared_loss
 from drengine.actions.key_use.key_users import find_users
+from drengine.actions.lookup.cached_reads import without_cached_responses
 from drengine.actions.lookup.inventory import missing_members, read_inventory
 from drengine.actions.lookup.lineage import (
     find_relatives,
@@ -41,8 +41,11 @@ from drengine.actions.lookup.storage import (
 )
 from drengine.actions.lookup.subfolders import find_in_subfolders, subfolder_error
 from drengine.ceremony.documents.domain import describe_domain
-from drengine.errors import AzureError, InputError, InputFileError
-from drengine.model.backup_folders import (
+from drengine.common.errors import AzureError, InputError, InputFileError
+from drengine.common.gather import gather
+from drengine.common.times import DAY_MS
+from drengine.estate.azure_resources import StorageTarget
+from drengine.estate.backup_folders import (
     FOLDER_START,
     folder_form,
     folder_time_ms,
@@ -51,12 +54,9 @@ from drengine.model.backup_folders import (
     recorded_folders,
     secondary_url,
 )
-from drengine.model.catalogue import Parameter
-from drengine.model.cloud import StorageTarget
-from drengine.model.gather import gather
-from drengine.model.inventory import BackupEntry, Inventory
-from drengine.model.known_inputs import as_names
-from drengine.model.lineage import (
+from drengine.estate.backup_shapes import EmptyBackupSigns, PlannedBackup, PlannedLineage
+from drengine.estate.document_shapes import DomainDescription, InventorySummary
+from drengine.estate.hsm.lineage import (
     LINEAGE,
     SHARED_KEY,
     Backups,
@@ -67,9 +67,9 @@ from drengine.model.lineage import (
     lineage_of,
     relative_of,
 )
-from drengine.model.shapes.backup import EmptyBackupSigns, PlannedBackup, PlannedLineage
-from drengine.model.shapes.documents import DomainDescription, InventorySummary
-from drengine.model.times import DAY_MS
+from drengine.estate.inventory import BackupEntry, Inventory
+from drengine.runbook.types.catalogue import Parameter
+from drengine.runbook.types.known_inputs import as_names
 
 LATEST = "latest"
 NAME_THE_FOLDER: Final = (

@@ -19,11 +19,7 @@ from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm, resour
 from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference, source_region
 from drengine.actions.lookup.planned_backup import backup_folder_of
 from drengine.actions.lookup.replacement import read_checked_replacement, read_replacement
-from drengine.actions.lookup.storage import (
-    folder_facts,
-    try_read,
-    with_writable_container,
-)
+from drengine.actions.lookup.storage import folder_facts, try_read, with_writable_container
 from drengine.actions.lookup.target import (
     RUN_TAG,
     has_old_name,
@@ -32,25 +28,15 @@ from drengine.actions.lookup.target import (
     refuse_unless_ours,
     target_hsm,
 )
-from drengine.ceremony.documents.domain import inspect_restore_blob
-from drengine.errors import AzureError, GuardError, InputError
-from drengine.model.catalogue import Needs
-from drengine.model.cloud import DeletedHsm, HsmResource, find_named
-from drengine.model.gather import each, gather
-from drengine.model.ids import region_key
-from drengine.model.keep_known import summarize_kept
-from drengine.model.known_estate import IndexedHsm, RecordedHsm
-from drengine.model.known_inputs import as_names
-from drengine.model.replacement import ReplacementHsm
-from drengine.model.shapes.consumer_facts import (
+from drengine.actions.shapes.consumer_facts import (
     ROTATION_ENDS,
     SERVICE_KEY_STAYS,
     GroupsToSwitch,
     GroupToSwitch,
     InstanceToSwitch,
 )
-from drengine.model.shapes.groups import GroupMember, PlannedGroup, PlannedProtector
-from drengine.model.shapes.hsm_facts import (
+from drengine.actions.shapes.groups import GroupMember, PlannedGroup, PlannedProtector
+from drengine.actions.shapes.hsm_facts import (
     DeliveredBlob,
     ExchangeKey,
     HsmState,
@@ -60,7 +46,17 @@ from drengine.model.shapes.hsm_facts import (
     SuspectedReplacement,
     TargetHsm,
 )
-from drengine.model.shapes.restore_facts import FolderListing, TargetKeyNames
+from drengine.actions.shapes.restore_facts import FolderListing, TargetKeyNames
+from drengine.ceremony.documents.domain import inspect_restore_blob
+from drengine.common.errors import AzureError, GuardError, InputError
+from drengine.common.gather import each, gather
+from drengine.common.ids import region_key
+from drengine.estate.azure_resources import DeletedHsm, HsmResource, find_named
+from drengine.estate.complete_inventory import summarize_kept
+from drengine.estate.differences.replacement import ReplacementHsm
+from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
+from drengine.runbook.types.catalogue import Needs
+from drengine.runbook.types.known_inputs import as_names
 
 _PROVISIONED: Final = (*READY_STATES, "updating")
 

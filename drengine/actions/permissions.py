@@ -22,28 +22,28 @@ from drengine.actions.inventory.compare_endpoints import replacement_permissions
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import subscription_of_identity
+from drengine.actions.rules.roles import restriction_warnings
+from drengine.actions.shapes.consumers import SwitchedConsumer
 from drengine.actions.sql import protectors
 from drengine.actions.sql.fail_over import FAIL_OVER
-from drengine.actions.sql.switching import switched_groups
-from drengine.errors import AzureError, DrError, NotAuthorized
-from drengine.model.azure_actions import (
+from drengine.actions.sql.switch_checks import switched_groups
+from drengine.common.errors import AzureError, DrError, NotAuthorized
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_id, group_of, part_of_id
+from drengine.common.shell import command
+from drengine.estate.azure_permissions import (
     DENY_ASSIGNMENT,
     EVERYONE,
     Restriction,
     find_missing_actions,
 )
-from drengine.model.backup_folders import folder_prefix
-from drengine.model.catalogue import ActionSpec, Needs
-from drengine.model.cloud import Permission, StorageTarget
-from drengine.model.consumers import SQL_SERVER
-from drengine.model.endpoints import Endpoint
-from drengine.model.findings import Finding, Refusal, Severity, format_names, warn
-from drengine.model.gather import each, gather
-from drengine.model.hsm_roles import BUILT_IN, roles_for
-from drengine.model.ids import group_id, group_of, part_of_id
-from drengine.model.shapes.consumers import SwitchedConsumer
-from drengine.rules.roles import restriction_warnings
-from drengine.shell import command
+from drengine.estate.azure_resources import Permission, StorageTarget
+from drengine.estate.backup_folders import folder_prefix
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.hsm.private_endpoints import Endpoint
+from drengine.estate.hsm.roles import BUILT_IN, roles_for
+from drengine.runbook.types.catalogue import ActionSpec, Needs
+from drengine.runbook.types.findings import Finding, Refusal, Severity, format_names, warn
 
 ActionsByScope = dict[str, tuple[str, ...]]
 """Scope (a resource id) -> the actions that the run needs there."""

@@ -12,29 +12,23 @@ from dataclasses import dataclass, field
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
-from drengine.actions import (
-    closing,
-    declared_loss,
-    discovery,
-    facts,
-    people_work,
-    permissions,
-    run_command,
-)
+from drengine.actions import declared_loss, discovery, facts, permissions, run_command
 from drengine.actions.action import Action, DiscoverySpec, FactSpec, Registry
-from drengine.actions.backups import backup, living
+from drengine.actions.backups import backup_and_restore, restore_in_place
 from drengine.actions.consumers import find, prove_users, repoint_consumer
+from drengine.actions.daily_check import readiness
 from drengine.actions.deliveries import NOTE, check_file, check_note
-from drengine.actions.drills import practice, readiness, rehearsal, remove_copy
-from drengine.actions.estate import (
-    follow_up,
-    hand_back,
-    like_source,
+from drengine.actions.follow_up import (
+    closing_backup,
+    code_changes_report,
+    compare_estate,
+    manual_tasks,
     plan_network,
     plan_reseed,
-    put_back,
+    plan_source_settings,
     reseed,
-    turned_back,
+    restore_resources,
+    reverted_changes,
 )
 from drengine.actions.hsm import (
     adopt,
@@ -49,9 +43,12 @@ from drengine.actions.hsm import (
     security_domain,
     undelete,
 )
-from drengine.actions.keys import backups, replace_key, retire_key, retiring
+from drengine.actions.keys import database_backups, plan_retirement, replace_key, retire_key
 from drengine.actions.lookup import origins, storage
 from drengine.actions.regions import add_region, region_lost
+from drengine.actions.rehearsal import delete_copy, practice, prove_rehearsal
+from drengine.actions.rules.catalogue import RULES
+from drengine.actions.rules.contract import Rule
 from drengine.actions.sql import (
     databases,
     fail_over,
@@ -63,24 +60,22 @@ from drengine.actions.sql import (
     protectors,
     prove_databases,
     restore_access,
-    switching,
+    switch_checks,
 )
-from drengine.actions.sqlserver import estate, repoint
+from drengine.actions.sqlserver import repoint, server_list
 from drengine.actions.standby import attach, catch_up, mark, refresh
 from drengine.actions.standby import compare as compare_standbys
 from drengine.actions.vaults import vault_keys, vault_links, vault_pair
-from drengine.model.catalogue import Catalogue, Needs
-from drengine.model.first_record import ToolFacts
-from drengine.rules.catalogue import RULES
-from drengine.rules.contract import Rule
+from drengine.engine.state.first_record import ToolFacts
+from drengine.runbook.types.catalogue import Catalogue, Needs
 
 MODULES: Final = (
-    backup,
-    living,
-    closing,
+    backup_and_restore,
+    restore_in_place,
+    closing_backup,
     discovery,
     facts,
-    people_work,
+    manual_tasks,
     permissions,
     run_command,
     origins,
@@ -90,14 +85,14 @@ MODULES: Final = (
     repoint_consumer,
     practice,
     readiness,
-    rehearsal,
-    remove_copy,
-    turned_back,
-    like_source,
-    hand_back,
+    prove_rehearsal,
+    delete_copy,
+    reverted_changes,
+    plan_source_settings,
+    code_changes_report,
     plan_network,
-    put_back,
-    follow_up,
+    restore_resources,
+    compare_estate,
     adopt,
     candidate,
     create,
@@ -109,9 +104,9 @@ MODULES: Final = (
     purge_protection,
     security_domain,
     undelete,
-    backups,
+    database_backups,
     replace_key,
-    retiring,
+    plan_retirement,
     retire_key,
     add_region,
     declared_loss,
@@ -128,8 +123,8 @@ MODULES: Final = (
     plan_reseed,
     reseed,
     restore_access,
-    switching,
-    estate,
+    switch_checks,
+    server_list,
     repoint,
     attach,
     catch_up,
@@ -309,7 +304,7 @@ CATALOGUE: Final = Catalogue(
     discoveries={source: spec.parameters for source, spec in ALL_DISCOVERIES.items()},
     discovery_shapes={source: spec.resolve_shape for source, spec in ALL_DISCOVERIES.items()},
     delivery_kinds=frozenset(REGISTRY.deliveries),
-    work_checks=frozenset(people_work.CHECKS),
+    work_checks=frozenset(manual_tasks.CHECKS),
     roles=ROLES,
     facts_of=_RULE_FACTS,
     needs={reader: needs for reader, needs, _ in _list_input_readers() if needs != Needs()},

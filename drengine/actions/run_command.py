@@ -28,9 +28,15 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.errors import GuardError, StepFailed
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError, StepFailed
+from drengine.common.ids import command_name
+from drengine.common.secret import MASK, NOT_KEPT
+from drengine.common.shell import command
+from drengine.common.traits import COMMAND_OUTPUT, Trait
+from drengine.runbook.input_types import looks_secret
+from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
+from drengine.runbook.types.catalogue import (
     CHECKED_COMMAND,
     COMMAND,
     READ_COMMAND,
@@ -38,13 +44,7 @@ from drengine.model.catalogue import (
     Parameter,
     Repeat,
 )
-from drengine.model.findings import Finding, block, ok
-from drengine.model.ids import command_name
-from drengine.model.secret import MASK, NOT_KEPT
-from drengine.model.traits import COMMAND_OUTPUT, Trait
-from drengine.runbook.input_types import looks_secret
-from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
-from drengine.shell import command
+from drengine.runbook.types.findings import Finding, block, ok
 
 DONE: Final = 0
 NOT_DONE: Final = 3

@@ -14,12 +14,12 @@ from typing import Any, Final
 from drengine.actions.action import Action, Observer, Registry, StepContext, Verified
 from drengine.actions.deliveries import NOTE, check_note
 from drengine.actions.lookup.target import target_hsm
-from drengine.errors import DrError, InternalError, JournalError
-from drengine.model.canonical import Json, JsonObject
-from drengine.model.catalogue import COMMANDS, Repeat
-from drengine.model.findings import Finding, Findings, Severity, warn
-from drengine.model.run import WOULD_SEND
-from drengine.rules.contract import Rule, RuleContext
+from drengine.actions.rules.contract import Rule, RuleContext
+from drengine.common.canonical_json import Json, JsonObject
+from drengine.common.errors import DrError, InternalError, JournalError
+from drengine.engine.state.run import WOULD_SEND
+from drengine.runbook.types.catalogue import COMMANDS, Repeat
+from drengine.runbook.types.findings import Finding, Findings, Severity, warn
 
 _NOT_CHECKED: Final = "not checked in a tabletop"
 _TARGET_FACTS: Final = frozenset(

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from drengine.actions.action import StepContext
-from drengine.model.tasks import ManualTask, assumed_hsm, store_tasks
+from drengine.engine.state.tasks import ManualTask, assumed_hsm, store_tasks
 
 
 def task_outputs(ctx: StepContext, tasks: Iterable[ManualTask]) -> dict[str, Any]:

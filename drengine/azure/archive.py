@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.transport import MAX_BODY_BYTES
-from drengine.errors import AzureError, GuardError
+from drengine.common.errors import AzureError, GuardError
 
 if TYPE_CHECKING:
     from azure.storage.blob import BlobProperties

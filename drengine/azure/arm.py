@@ -11,11 +11,11 @@ from urllib.parse import quote
 
 from azure.core.rest import HttpRequest
 
-from drengine.azure.answers import ServiceResponse
 from drengine.azure.operations import RequestSender
 from drengine.azure.pipeline import Pipeline
-from drengine.model.canonical import JsonObject
-from drengine.model.ids import region_key
+from drengine.azure.responses import ServiceResponse
+from drengine.common.canonical_json import JsonObject
+from drengine.common.ids import region_key
 
 T = TypeVar("T")
 

@@ -24,22 +24,29 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from azure.core.credentials import AccessTokenInfo, TokenRequestOptions
 from azure.core.exceptions import AzureError as ClientError
 
-from drengine.azure.answers import error_reason, retry_after_seconds, service_error
-from drengine.azure.authorities import create_tls_context, tls_hint
 from drengine.azure.blocking_calls import on_thread
+from drengine.azure.certificate_authorities import create_tls_context, tls_hint
 from drengine.azure.endpoints import CLOUDS, Endpoints, cloud_of_authority, host_of
 from drengine.azure.managed_identity import managed_identity_token, refuse_real_endpoint
 from drengine.azure.pipeline import NO_REPEATS, SILENT, Pipeline, ReadRetryPolicy
 from drengine.azure.ports import AuthKind
 from drengine.azure.request_log import RequestAttempt, attempting
+from drengine.azure.responses import error_reason, retry_after_seconds, service_error
 from drengine.azure.token_cache import CachedCredential, claims_unverified
 from drengine.azure.transport import SharedTransport, lab_proxy
-from drengine.errors import SIGN_IN, AzureError, InputError, LabMismatch, NotAuthorized, Throttled
-from drengine.files import read_bounded
-from drengine.model.findings import Findings, warn
-from drengine.model.plan import CloudIdentity
-from drengine.model.secret import Secret
-from drengine.shell import and_then, command
+from drengine.common.errors import (
+    SIGN_IN,
+    AzureError,
+    InputError,
+    LabMismatch,
+    NotAuthorized,
+    Throttled,
+)
+from drengine.common.files import read_bounded
+from drengine.common.secret import Secret
+from drengine.common.shell import and_then, command
+from drengine.runbook.types.findings import Findings, warn
+from drengine.runbook.types.plan import CloudIdentity
 
 if TYPE_CHECKING:
     from azure.core.credentials import SupportsTokenInfo

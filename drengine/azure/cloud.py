@@ -24,8 +24,8 @@ from drengine.azure.storage import BlobStorage
 from drengine.azure.subscription import ArmSubscription
 from drengine.azure.tenant import Tenant
 from drengine.azure.vaults import KeyVaults
-from drengine.errors import GuardError
-from drengine.model.known_estate import KnownEstate
+from drengine.common.errors import GuardError
+from drengine.estate.session_knowledge import KnownEstate
 
 
 class AzureCloud:

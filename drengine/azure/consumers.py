@@ -15,9 +15,9 @@ from itertools import chain
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
-from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
+from drengine.azure.responses import normalize_word
 from drengine.azure.sql import API_VERSION as SQL_API
 from drengine.azure.sql import (
     VAULT_KEY,
@@ -27,17 +27,21 @@ from drengine.azure.sql import (
     principals_of,
 )
 from drengine.azure.tenant import Tenant
-from drengine.errors import AzureError, Throttled
-from drengine.model.addresses import is_on_host
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import (
-    Consumer,
-    Database,
-    InstanceKey,
-    Operation,
-    Protector,
+from drengine.common.addresses import is_on_host
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, Throttled
+from drengine.common.gather import Listing, each, gather
+from drengine.common.ids import part_of_id, region_key
+from drengine.estate.azure_resources import Consumer, Database, InstanceKey, Operation, Protector
+from drengine.estate.consumers.key_users import (
+    GRAPH,
+    KeyUsers,
+    ListedResource,
+    ResourceListing,
+    describe_gaps,
+    list_path,
 )
-from drengine.model.consumers import (
+from drengine.estate.consumers.kinds import (
     DISK_SET,
     FIRST_TAG,
     KEY_CONFIRMED,
@@ -46,16 +50,6 @@ from drengine.model.consumers import (
     SQL_SERVER,
     STORAGE_ACCOUNT,
     kind_of,
-)
-from drengine.model.gather import Listing, each, gather
-from drengine.model.ids import part_of_id, region_key
-from drengine.model.key_users import (
-    GRAPH,
-    KeyUsers,
-    ListedResource,
-    ResourceListing,
-    describe_gaps,
-    list_path,
 )
 
 _Errors: TypeAlias = dict[str, AzureError]

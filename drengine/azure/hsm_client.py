@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
+from drengine.azure.api_versions import HSM, is_since
 from drengine.azure.endpoints import host_of
 from drengine.azure.pipeline import Pipeline
-from drengine.azure.versions import HSM, is_since
-from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import KeyVersion
-from drengine.model.gather import each
-from drengine.model.times import utc_text
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import each
+from drengine.common.times import utc_text
+from drengine.estate.azure_resources import KeyVersion
 
 if TYPE_CHECKING:
     from azure.keyvault.administration.aio import (

@@ -22,12 +22,16 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
 from drengine.azure import hsm_client
+from drengine.azure.api_versions import HSM, is_since
 from drengine.azure.hsm_client import HsmClient, to_base64url
 from drengine.azure.operations import document_of, status_of
 from drengine.azure.pipeline import Pipeline, conflicts_as_transient
-from drengine.azure.versions import HSM, is_since
-from drengine.errors import AzureError, InputFileError, UnknownOutcome
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, InputFileError, UnknownOutcome
+from drengine.common.gather import each
+from drengine.common.secret import Secret
+from drengine.common.text import decode_text
+from drengine.common.times import utc_seconds
+from drengine.estate.azure_resources import (
     LARGEST_AES_BITS,
     KeyVersion,
     Operation,
@@ -37,11 +41,7 @@ from drengine.model.cloud import (
     StorageTarget,
     TransferKey,
 )
-from drengine.model.gather import each
-from drengine.model.hsm_roles import find_key_operations
-from drengine.model.secret import Secret
-from drengine.model.times import utc_seconds
-from drengine.text import decode_text
+from drengine.estate.hsm.roles import find_key_operations
 
 if TYPE_CHECKING:
     from azure.keyvault.administration import KeyVaultRoleDefinition

@@ -12,15 +12,17 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 
-from drengine.azure.answers import normalize_word
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import conflicts_as_transient
 from drengine.azure.ports import HsmData
+from drengine.azure.responses import normalize_word
 from drengine.azure.tenant import ALL_SUBSCRIPTIONS, Tenant
-from drengine.errors import AzureError, NotAuthorized, UnknownOutcome
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, NotAuthorized, UnknownOutcome
+from drengine.common.gather import Listing, each, gather
+from drengine.common.ids import group_id, group_of, is_same_id, part_of_id, region_key
+from drengine.estate.azure_resources import (
     DeletedHsm,
     HsmResource,
     HsmSurvey,
@@ -30,11 +32,15 @@ from drengine.model.cloud import (
     Operation,
     find_named,
 )
-from drengine.model.gather import Listing, each, gather
-from drengine.model.ids import group_id, group_of, is_same_id, part_of_id, region_key
-from drengine.model.key_users import gap_text
-from drengine.model.known_estate import IndexedHsm, KnownEstate, KnownHsm, RecordedHsm, is_hsm_id
-from drengine.model.standby import OF_TAG
+from drengine.estate.consumers.key_users import gap_text
+from drengine.estate.hsm.standby import OF_TAG
+from drengine.estate.session_knowledge import (
+    IndexedHsm,
+    KnownEstate,
+    KnownHsm,
+    RecordedHsm,
+    is_hsm_id,
+)
 
 T = TypeVar("T")
 

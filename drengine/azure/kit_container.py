@@ -9,7 +9,7 @@ from azure.storage.blob.aio import ContainerClient
 
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.transport import MAX_BODY_BYTES
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.common.errors import AzureError, UnknownOutcome
 
 _PART_BYTES: Final = MAX_BODY_BYTES // 2
 _SINGLE_PUT_BYTES: Final = 5000 * 1024 * 1024

@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 
 from azure.core.credentials import AccessTokenInfo
 
-from drengine.azure.answers import error_reason, mask_secrets, redact, retry_after_seconds
+from drengine.azure.responses import error_reason, mask_secrets, redact, retry_after_seconds
 from drengine.azure.transport import lab_proxy
-from drengine.errors import AzureError, LabMismatch, NotAuthorized
+from drengine.common.errors import AzureError, LabMismatch, NotAuthorized
 
 _WHAT: Final = "signing in with the managed identity"
 _TIMEOUT_SECONDS: Final = (5, 20)

@@ -14,7 +14,9 @@ from urllib.parse import unquote, urlsplit
 from azure.core.exceptions import AzureError as ClientError
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
-from drengine.azure.answers import (
+from drengine.azure.endpoints import Endpoints, host_of
+from drengine.azure.pipeline import Pipeline
+from drengine.azure.responses import (
     ServiceResponse,
     absolute_url,
     normalize_code,
@@ -22,10 +24,13 @@ from drengine.azure.answers import (
     retry_after_seconds,
     safe_url,
 )
-from drengine.azure.endpoints import Endpoints, host_of
-from drengine.azure.pipeline import Pipeline
-from drengine.errors import AzureError, GuardError, UnknownOutcome
-from drengine.model.cloud import Operation, OperationKind, OperationState, OperationStatus
+from drengine.common.errors import AzureError, GuardError, UnknownOutcome
+from drengine.estate.azure_resources import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
 
 _DONE: Final = frozenset({"success", "succeeded", "completed", "activated"})
 _FAILED: Final = frozenset({"failed", "failure", "canceled", "cancelled"})

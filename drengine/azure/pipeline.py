@@ -25,7 +25,11 @@ from azure.core.pipeline.policies import UserAgentPolicy
 from azure.mgmt.core.policies import AsyncARMChallengeAuthenticationPolicy
 
 from drengine import __version__
-from drengine.azure.answers import (
+from drengine.azure.api_versions import version_hint
+from drengine.azure.certificate_authorities import tls_hint
+from drengine.azure.endpoints import Endpoints, host_of
+from drengine.azure.request_log import Flight, RequestAttempt, attempting
+from drengine.azure.responses import (
     ServiceResponse,
     error_reason,
     is_list_page,
@@ -35,12 +39,9 @@ from drengine.azure.answers import (
     retry_after_seconds,
     service_error,
 )
-from drengine.azure.authorities import tls_hint
-from drengine.azure.endpoints import Endpoints, host_of
-from drengine.azure.request_log import Flight, RequestAttempt, attempting
+from drengine.azure.single_try import is_asking_once
 from drengine.azure.transport import SharedTransport
-from drengine.azure.versions import version_hint
-from drengine.errors import (
+from drengine.common.errors import (
     SIGN_IN,
     AzureError,
     DrError,
@@ -49,8 +50,7 @@ from drengine.errors import (
     Throttled,
     UnknownOutcome,
 )
-from drengine.model.asking_once import is_asking_once
-from drengine.model.cloud import is_by_firewall, is_by_policy
+from drengine.estate.azure_resources import is_by_firewall, is_by_policy
 
 T = TypeVar("T")
 

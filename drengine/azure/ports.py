@@ -15,9 +15,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeAlias
 
-from drengine.model.azure_actions import Restriction
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.gather import Listing
+from drengine.common.secret import Secret
+from drengine.estate.azure_permissions import Restriction
+from drengine.estate.azure_resources import (
     BlobItem,
     Consumer,
     Database,
@@ -47,14 +49,12 @@ from drengine.model.cloud import (
     TransferKey,
     Vault,
 )
-from drengine.model.findings import Findings
-from drengine.model.gather import Listing
-from drengine.model.inventory import RetentionEntry
-from drengine.model.key_users import KeyUsers, ResourceListing
-from drengine.model.key_validation import KeyValidation
-from drengine.model.plan import CloudIdentity
-from drengine.model.secret import Secret
-from drengine.model.storage_survival import LifecycleRule
+from drengine.estate.consumers.key_users import KeyUsers, ResourceListing
+from drengine.estate.consumers.key_validation import KeyValidation
+from drengine.estate.inventory import RetentionEntry
+from drengine.estate.storage_survival import LifecycleRule
+from drengine.runbook.types.findings import Findings
+from drengine.runbook.types.plan import CloudIdentity
 
 AuthKind: TypeAlias = Literal["azure-cli", "environment", "managed-identity"]
 """The sign-in methods. There is no fallback from one to another."""

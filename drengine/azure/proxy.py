@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _ENDS_THE_HOST: Final = re.compile(r"[/?#]")

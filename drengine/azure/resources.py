@@ -11,16 +11,16 @@ from urllib.parse import quote
 from azure.core import AsyncPipelineClient
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
+from drengine.azure.activity_log import read_logged_operations
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.blocking_calls import on_thread
-from drengine.azure.key_losses import read_logged_operations
 from drengine.azure.operations import arm_operation
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.shared_read import SharedRead
 from drengine.azure.tenant import Tenant
-from drengine.errors import AzureError
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Operation
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.estate.azure_resources import Operation
 
 _VERSIONS: Final = {
     "microsoft.sql/locations": "2025-01-01",

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 
 T = TypeVar("T")
 

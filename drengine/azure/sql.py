@@ -16,16 +16,18 @@ from urllib.parse import quote
 from azure.core import AsyncPipelineClient
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
-from drengine.azure.answers import ServiceResponse, normalize_word
+from drengine.azure.activity_log import ACTIVITY, ACTIVITY_API, KeyLossLog
+from drengine.azure.api_versions import is_since
 from drengine.azure.arm import ArmDocuments
-from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, KeyLossLog
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.ports import Operations
-from drengine.azure.versions import is_since
-from drengine.errors import AzureError, GuardError, UnknownOutcome
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import (
+from drengine.azure.responses import ServiceResponse, normalize_word
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, UnknownOutcome
+from drengine.common.gather import WITHOUT_RESOURCES, gather
+from drengine.common.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
@@ -38,13 +40,11 @@ from drengine.model.cloud import (
     Protector,
     group_policy,
 )
-from drengine.model.database_status import is_inaccessible
-from drengine.model.gather import WITHOUT_RESOURCES, gather
-from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
-from drengine.model.inventory import RetentionEntry
-from drengine.model.key_users import key_and_version
-from drengine.model.key_validation import NETWORK_CODES, KeyValidation
-from drengine.model.retention import EVERY
+from drengine.estate.consumers.database_status import is_inaccessible
+from drengine.estate.consumers.key_users import key_and_version
+from drengine.estate.consumers.key_validation import NETWORK_CODES, KeyValidation
+from drengine.estate.consumers.retention import EVERY
+from drengine.estate.inventory import RetentionEntry
 
 _GroupedResource = TypeVar("_GroupedResource", Instance, FailoverGroup)
 
@@ -550,7 +550,7 @@ def _instance_name(instance: str) -> str:
 
 
 def _parse_retention(short_term: Mapping[str, Any], long_term: Mapping[str, Any]) -> RetentionEntry:
-    """Combine the properties of both retention policies into the form of `model.retention`."""
+    """Combine both retention policies into the form of `estate/consumers/retention`."""
     retention: dict[str, Any] = {}
     for frequency in EVERY:
         period = str(long_term.get(f"{frequency}Retention") or "")

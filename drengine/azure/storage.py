@@ -27,15 +27,15 @@ from azure.core.pipeline.policies import (
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine import __version__
-from drengine.azure.answers import mask_secrets
 from drengine.azure.hsm_data import sas_text
 from drengine.azure.pipeline import Pipeline
+from drengine.azure.responses import mask_secrets
 from drengine.azure.transport import MAX_PAGES
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.backup_folders import FOLDER_START, account_of
-from drengine.model.cloud import BlobItem, StorageTarget
-from drengine.model.secret import Secret
-from drengine.model.times import utc_seconds
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.secret import Secret
+from drengine.common.times import utc_seconds
+from drengine.estate.azure_resources import BlobItem, StorageTarget
+from drengine.estate.backup_folders import FOLDER_START, account_of
 
 _SCOPE: Final = "https://storage.azure.com/.default"
 _VERSION: Final = "2021-12-02"

@@ -10,15 +10,17 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlsplit
 
+from drengine.azure.activity_log import ACTIVITY, ACTIVITY_API, without_failed
+from drengine.azure.api_versions import version_hint
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
-from drengine.azure.key_losses import ACTIVITY, ACTIVITY_API, without_failed
 from drengine.azure.tenant import Tenant, parse_permission
-from drengine.azure.versions import version_hint
-from drengine.errors import AzureError
-from drengine.model.azure_actions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError
+from drengine.common.gather import Listing, read_subscriptions
+from drengine.common.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.estate.azure_permissions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
+from drengine.estate.azure_resources import (
     HsmDeletion,
     HsmOffer,
     ManagedIdentity,
@@ -27,9 +29,7 @@ from drengine.model.cloud import (
     ResourceGroup,
     StorageAccount,
 )
-from drengine.model.gather import Listing, read_subscriptions
-from drengine.model.ids import group_id, is_same_id, part_of_id, region_key
-from drengine.model.storage_survival import LifecycleRule, expiring_rules
+from drengine.estate.storage_survival import LifecycleRule, expiring_rules
 
 T = TypeVar("T")
 

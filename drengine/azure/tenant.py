@@ -7,10 +7,10 @@ from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from drengine.azure.arm import ArmDocuments
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.azure_actions import find_missing_actions
-from drengine.model.cloud import Permission
-from drengine.model.gather import Listing, read_subscriptions
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import Listing, read_subscriptions
+from drengine.estate.azure_permissions import find_missing_actions
+from drengine.estate.azure_resources import Permission
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Self, TypeAlias
 
 from azure.core.credentials import AccessToken, AccessTokenInfo, TokenRequestOptions
 
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 
 FetchToken: TypeAlias = Callable[[tuple[str, ...], TokenRequestOptions], Awaitable[AccessTokenInfo]]
 

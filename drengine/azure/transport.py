@@ -26,12 +26,12 @@ from azure.core.exceptions import ServiceRequestError, ServiceResponseError
 from azure.core.pipeline.transport import AioHttpTransport, AsyncHttpTransport
 from azure.core.rest import HttpRequest
 
-from drengine import failpoints
-from drengine.azure.answers import ahead_ms, normalize_code, redact, retry_after_seconds
-from drengine.azure.authorities import create_tls_context
+from drengine.azure.api_versions import ApiVersions
+from drengine.azure.certificate_authorities import create_tls_context
 from drengine.azure.endpoints import Endpoints, host_of
-from drengine.azure.pace import pace
 from drengine.azure.proxy import proxy_url
+from drengine.azure.rate_limits import pace
+from drengine.azure.read_timeouts import ReadTarget, Silence
 from drengine.azure.request_log import (
     SAFE_METHODS,
     AnswerListener,
@@ -43,13 +43,13 @@ from drengine.azure.request_log import (
     current_attempt,
     redacted_path,
 )
-from drengine.azure.versions import ApiVersions
-from drengine.clock import ACTIVITY
-from drengine.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
-from drengine.model.addresses import is_loopback
-from drengine.model.asking_once import is_asking_once
-from drengine.model.cloud import Exchange
-from drengine.model.silence import ReadTarget, Silence
+from drengine.azure.responses import ahead_ms, normalize_code, redact, retry_after_seconds
+from drengine.azure.single_try import is_asking_once
+from drengine.common import failpoints
+from drengine.common.addresses import is_loopback
+from drengine.common.clock import ACTIVITY
+from drengine.common.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
+from drengine.estate.azure_resources import Exchange
 
 LAB_HEADER: Final = "x-drengine-lab"
 MAX_BODY_BYTES: Final = 16 * 1024 * 1024

@@ -13,15 +13,15 @@ from urllib.parse import quote
 
 from azure.core.rest import HttpRequest
 
+from drengine.azure.api_versions import KEY_VAULT
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsm_client import HsmClient, expiry_body, parse_key_version
 from drengine.azure.hsms import approved_endpoints
-from drengine.azure.versions import KEY_VAULT
-from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import KeyVersion, Vault
-from drengine.model.gather import each
-from drengine.model.ids import region_key
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import each
+from drengine.common.ids import region_key
+from drengine.estate.azure_resources import KeyVersion, Vault
 
 _KEYS_API: Final = "api-version=7.4"
 """Every cloud has it, and nothing newer is needed."""

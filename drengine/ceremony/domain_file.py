@@ -20,10 +20,10 @@ from drengine.ceremony.documents.terraform import (
     is_terraform,
     select_embedded_domain,
 )
-from drengine.errors import DomainError, InputFileError
-from drengine.files import is_litter, read_file
-from drengine.keyfiles.wrapping import MAX_GROWTH, decode_base64_start, unwrap
-from drengine.text import utf8_bytes
+from drengine.common.errors import DomainError, InputFileError
+from drengine.common.files import is_litter, read_file
+from drengine.common.keyfiles.wrapping import MAX_GROWTH, decode_base64_start, unwrap
+from drengine.common.text import utf8_bytes
 
 _MAX_BYTES: Final = 256 * 1024 * 1024
 _HEAD_BYTES: Final = 64

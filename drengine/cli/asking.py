@@ -13,10 +13,10 @@ import click
 
 from drengine.cli import output
 from drengine.cli.terminal import command_arguments
-from drengine.errors import DrError, InputError
-from drengine.shell import command
-from drengine.system import discard_input
-from drengine.text import shorten
+from drengine.common.errors import DrError, InputError
+from drengine.common.shell import command
+from drengine.common.system import discard_input
+from drengine.common.text import shorten
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from typing import Final
 
 from drengine import __version__
 from drengine.azure.proxy import without_proxy_password
-from drengine.errors import DrError, InternalError
-from drengine.system import FOLDER_MODE, IS_WINDOWS, create_file, user_id
+from drengine.common.errors import DrError, InternalError
+from drengine.common.system import FOLDER_MODE, IS_WINDOWS, create_file, user_id
 
 _FOLDER_VARIABLE: Final = "DRENGINE_CRASHES"
 _SECRETS: Final = (
@@ -100,7 +100,7 @@ def _write_crash_file(text: str) -> str:
 
 def _candidate_folders() -> list[Path]:
     """Return the folders for a crash file: the usual one, then a temporary one as a fallback."""
-    from drengine.app.home import Home  # noqa: PLC0415 - load little until a crash is written
+    from drengine.host.home import Home  # noqa: PLC0415 - load little until a crash is written
 
     configured = os.environ.get(_FOLDER_VARIABLE)
     folder = Path(configured) if configured else Home.from_environment().folder / "crashes"

@@ -8,8 +8,8 @@ import click
 
 from drengine.ceremony.workers.messages import without_accept_option
 from drengine.cli import output
-from drengine.errors import ShareError
-from drengine.system import discard_input
+from drengine.common.errors import ShareError
+from drengine.common.system import discard_input
 
 
 def ask_line(question: str) -> str:

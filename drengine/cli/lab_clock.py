@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from drengine import system
-from drengine.app.home import LAB
 from drengine.cli import output
-from drengine.clock import ACTIVITY
+from drengine.common import system
+from drengine.common.clock import ACTIVITY
+from drengine.host.home import LAB
 
 
 @contextmanager

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 import click
 
-from drengine import __version__, system
-from drengine.app.status.command_prefix import name_kit_in_plans
+from drengine import __version__
 from drengine.cli import output, streams
-from drengine.errors import CommandEnded, DrError, InputFileError, UsageError
-from drengine.system import with_home_expanded
+from drengine.common import system
+from drengine.common.errors import CommandEnded, DrError, InputFileError, UsageError
+from drengine.common.system import with_home_expanded
+from drengine.runs.status.command_prefix import name_kit_in_plans
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -141,7 +142,7 @@ COMMANDS: Final[dict[str, Lazy]] = {
     "evidence": Lazy(
         "evidence.evidence:evidence", "Seal, stamp, redact and archive evidence.", PROVE
     ),
-    "key": Lazy("keys:key", "Create signing keys; edit a trust folder.", PREPARE),
+    "key": Lazy("signing_keys:key", "Create signing keys; edit a trust folder.", PREPARE),
     "coverage": Lazy(
         "evidence.compare:coverage_command", "Show which controls the runs support.", PROVE
     ),
@@ -488,8 +489,8 @@ def _call_command(arguments: Sequence[str]) -> Any:
 
 def _note_refused_run(arguments: Sequence[str]) -> None:
     """Record that `run` started nothing, so that `@latest` doesn't select an earlier run."""
-    from drengine.app.home import Home  # noqa: PLC0415 - only on this path
     from drengine.cli.runs.arguments import note_run  # noqa: PLC0415 - only on this path
+    from drengine.host.home import Home  # noqa: PLC0415 - only on this path
 
     note_run(Home.from_environment().folder, "", arguments)
 

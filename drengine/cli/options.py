@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import AUTH_KINDS, USUAL_AUTH
-from drengine.errors import InputError
+from drengine.common.errors import InputError
+from drengine.host.sign_in import AUTH_KINDS, USUAL_AUTH
+from drengine.kit.options import KitOptions
 
 if TYPE_CHECKING:
-    from drengine.app.home import Home
-    from drengine.app.record_answers import RecordedCommand
+    from drengine.host.home import Home
+    from drengine.host.record_answers import RecordedCommand
 
 
 def options(*decorators: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -60,9 +60,9 @@ def record_answers_option(command: Callable[..., Any]) -> Any:
         if record_answers is None:
             return command(*arguments, **others)
         # These modules load Azure's libraries.
-        from drengine.app.home import Home  # noqa: PLC0415
-        from drengine.app.record_answers import recording  # noqa: PLC0415
         from drengine.cli.terminal import Terminal  # noqa: PLC0415
+        from drengine.host.home import Home  # noqa: PLC0415
+        from drengine.host.record_answers import recording  # noqa: PLC0415
 
         home = Home.from_environment()
         with recording(home, record_answers, Terminal(home), _current_command(home)):
@@ -76,8 +76,8 @@ def _current_command(home: Home) -> RecordedCommand:
 
     The result contains no value that the user typed.
     """
-    from drengine.app.kit.find import candidate_kits  # noqa: PLC0415 - on this path only
-    from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
+    from drengine.host.record_answers import RecordedCommand  # noqa: PLC0415 - as above
+    from drengine.kit.find import candidate_kits  # noqa: PLC0415 - on this path only
 
     context = click.get_current_context()
     parameters = context.params

@@ -18,13 +18,13 @@ from typing import Any, Final, TextIO
 
 import click
 
-from drengine.app.status.command_prefix import add_prefix, prefixed_json
-from drengine.errors import DrError
+from drengine.common.error_codes import GENERAL_CODES
+from drengine.common.errors import DrError
+from drengine.common.shell import command
+from drengine.common.system import IS_WINDOWS
 from drengine.evidence.text import INVISIBLE, visible
-from drengine.model.codes import GENERAL_CODES
-from drengine.model.findings import BRIEF
-from drengine.shell import command
-from drengine.system import IS_WINDOWS
+from drengine.runbook.types.findings import BRIEF
+from drengine.runs.status.command_prefix import add_prefix, prefixed_json
 
 _ESCAPE: Final = f"\ufdd0{os.urandom(8).hex()}"
 """Replaces the escape character in styled text until it is printed. Outside text can't guess it."""

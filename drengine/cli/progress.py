@@ -20,41 +20,38 @@ from functools import partial
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.app.home import Home
-from drengine.app.kit.run_view import with_kit
-from drengine.app.status.auto_heal import (
+from drengine.cli import output
+from drengine.cli.screen import failed_check_lines, next_lines, screen
+from drengine.common.clock import Clock
+from drengine.common.errors import DrError
+from drengine.common.text import clock_ms, one_line
+from drengine.common.times import instant_ms
+from drengine.engine.state.records import Record, is_version_note
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, RunStatus
+from drengine.estate.complete_inventory import UNREAD
+from drengine.estate.consumers.key_users import SUBJECT
+from drengine.evidence.facts.proofs import RECOVERY
+from drengine.host.home import Home
+from drengine.runbook.types.plan import Plan
+from drengine.runs.history.planned_steps import UNREADABLE, poll_limits
+from drengine.runs.status.auto_heal import (
     deadline_line,
     estimate_for_run,
     heal_lines,
     split_deadline_line,
 )
-from drengine.app.status.board import phase_board, phases_of
-from drengine.app.status.events import Event, Events, condense_event
-from drengine.app.status.needed import OFFLINE_TRANSFER, describe_needed
-from drengine.app.status.notices import lost_listener_lines
-from drengine.app.status.planned import UNREADABLE, poll_limits
-from drengine.app.status.view import RunView
-from drengine.cli import output
-from drengine.cli.screen import failed_check_lines, next_lines, screen
-from drengine.clock import Clock
-from drengine.errors import DrError
-from drengine.evidence.facts.proofs import RECOVERY
-from drengine.model.keep_known import UNREAD
-from drengine.model.key_users import SUBJECT
-from drengine.model.plan import Plan
-from drengine.model.records import Record, is_version_note
-from drengine.model.records import RecordType as R
-from drengine.model.run import (
-    RunState,
-    RunStatus,
-)
-from drengine.model.times import instant_ms
-from drengine.text import clock_ms, one_line
+from drengine.runs.status.board import phase_board, phases_of
+from drengine.runs.status.events import Event, Events, condense_event
+from drengine.runs.status.kit_view import with_kit
+from drengine.runs.status.notices import lost_listener_lines
+from drengine.runs.status.view import RunView
+from drengine.runs.status.wait_lines import OFFLINE_TRANSFER, describe_needed
 
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from drengine.engine.environment import Listener
+    from drengine.driver.environment import Listener
 
 
 REQUESTS_TO_PEOPLE: Final = (R.GATE_REQUESTED, R.DELIVERY_REQUESTED, R.RUN_WAITING)

@@ -26,8 +26,8 @@ def schema_command(name: str) -> int:
       drengine schema > drengine.schema.json
       # first line of a runbook:  # yaml-language-server: $schema=drengine.schema.json
     """
-    from drengine.app.output_schemas import output_schema  # noqa: PLC0415 - loads pydantic
-    from drengine.runbook.schema import json_schema  # noqa: PLC0415 - as above
+    from drengine.cli.output_schemas import output_schema  # noqa: PLC0415 - loads pydantic
+    from drengine.runbook.loading.schema import json_schema  # noqa: PLC0415 - as above
 
     if name in ("runbook", "extension"):
         schema = json_schema(extension=name == "extension")

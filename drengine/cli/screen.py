@@ -11,8 +11,16 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from drengine.app.status.auto_heal import estimate_for_run, heal_lines
-from drengine.app.status.board import (
+from drengine.cli.output import apply_style, banner, format_code_reference, remove_style, wrap_line
+from drengine.common.canonical_json import JsonObject
+from drengine.common.ids import RunId
+from drengine.common.text import clock_ms, one_line, shorten, spell_ms
+from drengine.engine.state.run import RunState, RunStatus, StepState
+from drengine.estate.recovery.unpurged_hsm import unpurged_hsm_lines
+from drengine.evidence.text import hsm_names
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.status.auto_heal import estimate_for_run, heal_lines
+from drengine.runs.status.board import (
     BoardRow,
     board,
     is_abandoned,
@@ -20,11 +28,9 @@ from drengine.app.status.board import (
     run_word,
     symbol_of,
 )
-from drengine.app.status.command_prefix import add_prefix
-from drengine.app.status.copy_left import unpurged_hsm_lines
-from drengine.app.status.needed import describe_needed, operator_commands
-from drengine.app.status.next_commands import next_commands, watch_command
-from drengine.app.status.notices import (
+from drengine.runs.status.command_prefix import add_prefix
+from drengine.runs.status.next_commands import next_commands, watch_command
+from drengine.runs.status.notices import (
     blocking_findings,
     lost_listener_lines,
     note_lines,
@@ -33,20 +39,10 @@ from drengine.app.status.notices import (
     uncounted_lines,
     work_left_lines,
 )
-from drengine.app.status.result import RunResult
-from drengine.app.status.view import RunView, step_name
-from drengine.app.status.waits import waits_of
-from drengine.cli.output import apply_style, banner, format_code_reference, remove_style, wrap_line
-from drengine.evidence.text import hsm_names
-from drengine.model.canonical import JsonObject
-from drengine.model.ids import RunId
-from drengine.model.run import (
-    RunState,
-    RunStatus,
-    StepState,
-)
-from drengine.model.runbook import RunClass
-from drengine.text import clock_ms, one_line, shorten, spell_ms
+from drengine.runs.status.result import RunResult
+from drengine.runs.status.view import RunView, step_name
+from drengine.runs.status.wait_lines import describe_needed, operator_commands
+from drengine.runs.status.waits import waits_of
 
 _NAME_WIDTH: Final = 30
 

@@ -15,13 +15,13 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError
+from drengine.common.errors import InputError
+from drengine.common.installation import install_command
+from drengine.common.shell import command
 from drengine.evidence.text import visible
-from drengine.installation import install_command
-from drengine.shell import command
+from drengine.host.home import Home
 from drengine.web.sign_in import SignIns
 
 _DEFAULT_PORT: Final = 8340
@@ -83,7 +83,7 @@ def serve_command(
     Only this machine can reach the pages. 'drengine explain serve' shows how to let other
     machines reach them.
     """
-    from drengine.trust.passkeys import normalize_address  # noqa: PLC0415 - loads cryptography
+    from drengine.engine.trust.passkeys import normalize_address  # noqa: PLC0415 - loads cryptography
 
     for name in invited:
         _check_name(name)
@@ -169,7 +169,7 @@ def _print_links(
     The links lead to the newest open incident. Without one, they lead to the newest open run that
     isn't routine, or else to the newest such run, or else to the newest routine run.
     """
-    from drengine.app.status.home_runs import open_incidents  # noqa: PLC0415 - loads the engine
+    from drengine.runs.history.home_runs import open_incidents  # noqa: PLC0415 - loads the engine
 
     with home.open() as store:
         roots = (
@@ -195,7 +195,7 @@ def serve(
     try:
         import uvicorn  # noqa: PLC0415 - an extra
 
-        from drengine.app.notify.notifier import send_in_background  # noqa: PLC0415 - loads the engine
+        from drengine.runs.notify.notifier import send_in_background  # noqa: PLC0415 - loads the engine
         from drengine.web.app import create_app  # noqa: PLC0415 - loads starlette
         from drengine.web.site import Site  # noqa: PLC0415 - as above
     except ModuleNotFoundError as error:

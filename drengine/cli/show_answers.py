@@ -11,7 +11,7 @@ from typing import Final
 
 from drengine.azure.request_log import collect_exchanges
 from drengine.cli import output
-from drengine.text import spell_ms
+from drengine.common.text import spell_ms
 
 _TERMINAL_SECONDS: Final = 1.0
 _LOG_SECONDS: Final = 30.0

@@ -18,7 +18,7 @@ from queue import SimpleQueue
 from threading import Event, Thread
 from typing import Any, Final
 
-from drengine.system import IS_WINDOWS
+from drengine.common.system import IS_WINDOWS
 
 _MAX_QUEUED_BYTES: Final = 4 << 20
 """How many bytes are buffered for a reader that does not read; further output is dropped."""

@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import CONFIG_FILE
-from drengine.app.reporter import Reporter
-from drengine.app.status import command_prefix
 from drengine.cli import output, streams
-from drengine.errors import InputError, UsageError
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import InputError, UsageError
+from drengine.common.system import IS_WINDOWS
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.kit.options import CONFIG_FILE
+from drengine.runs.status import command_prefix
 
 if TYPE_CHECKING:
-    from drengine.app.status.view import RunView
-    from drengine.engine.environment import Listener
-    from drengine.model.plan import Plan
+    from drengine.driver.environment import Listener
+    from drengine.runbook.types.plan import Plan
+    from drengine.runs.status.view import RunView
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ def command_arguments() -> list[str]:
 
 def note_key_storage(path: Path) -> None:
     """Warn if only its passphrase protects a key that was just created or opened."""
-    from drengine.trust.keys import storage_note  # noqa: PLC0415 - with a key only
+    from drengine.engine.trust.keys import storage_note  # noqa: PLC0415 - with a key only
 
     if note := storage_note(path):
         _report(f"⚠ {note}")
@@ -122,7 +122,7 @@ def confirm_passphrase(typed: str, key_name: str) -> None:
     Raises:
         InputError: the passphrase is too short, or the two differ; nothing was created.
     """
-    from drengine.keyfiles.encryption import require_long_passphrase  # noqa: PLC0415 - with a new key only
+    from drengine.common.keyfiles.encryption import require_long_passphrase  # noqa: PLC0415 - with a new key only
 
     require_long_passphrase(typed.encode("utf-8", "surrogateescape"), key_name)
     repeated = click.prompt(f"Repeat the passphrase for {key_name}", hide_input=True, err=True)

@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
 
-from drengine.azure.clean_answer import NUMBER
+from drengine.azure.anonymize_response import NUMBER
 from drengine.azure.endpoints import CLOUDS, Endpoints
 
 RecordedResponse: TypeAlias = Mapping[str, Any]

@@ -20,20 +20,28 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from drengine.actions.estate.reseed import CREATE_GROUP
-from drengine.app.home import Home
-from drengine.app.status.keys_back import keys_back_at
-from drengine.app.status.view import RunFollower, RunView, read_run
-from drengine.app.telemetry.settings import variables_for_lab, why_not_sent
-from drengine.clock import Clock
+from drengine.actions.follow_up.reseed import CREATE_GROUP
+from drengine.common.canonical_json import Json
+from drengine.common.clock import Clock
+from drengine.common.errors import StepFailed, UsageError, VerificationError
+from drengine.common.ids import RunId
+from drengine.common.times import MINUTE_MS, utc_text
+from drengine.drills.drill_page import WatchedPeople, serve_pages
 from drengine.drills.own_runbooks import OwnRunbooks
 from drengine.drills.people import PlayedPeople, TimedPeople, create_cast
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN, SITUATIONS, Scene, Values
 from drengine.drills.timekeeper import SteppedClock, Timekeeper, runs_command
-from drengine.drills.watched import WatchedPeople, serve_pages
-from drengine.errors import StepFailed, UsageError, VerificationError
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState
+from drengine.engine.state.tasks import ManualTask
+from drengine.engine.trust.signatures import key_signer
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.estate.consumers.database_status import is_out_of_service
+from drengine.estate.inventory import Inventory
+from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.facts.missed_objectives import missed_objectives_of
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.outcome import (
     count_lines,
     failed_commands,
@@ -45,26 +53,18 @@ from drengine.evidence.report.outcome import (
     outcome_lines,
     reservation,
 )
+from drengine.host.home import Home
 from drengine.lab import commands
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
-from drengine.model.canonical import Json
-from drengine.model.database_status import is_out_of_service
-from drengine.model.facts import EvidenceFacts
-from drengine.model.findings import format_count
-from drengine.model.ids import RunId
-from drengine.model.inventory import Inventory
-from drengine.model.outcome import Verdict
-from drengine.model.people_times import ASSUMPTION
-from drengine.model.plan import Plan
-from drengine.model.records import Record
-from drengine.model.run import RunState
-from drengine.model.tasks import ManualTask
-from drengine.model.times import MINUTE_MS, utc_text
 from drengine.runbook.suggest import did_you_mean
-from drengine.trust.register import read_trust
-from drengine.trust.signatures import key_signer
-from drengine.web.parts import PlayedParts
+from drengine.runbook.types.findings import format_count
+from drengine.runbook.types.people_times import ASSUMPTION
+from drengine.runbook.types.plan import Plan
+from drengine.runs.status.keys_back import keys_back_at
+from drengine.runs.status.view import RunFollower, RunView, read_run
+from drengine.runs.telemetry.settings import variables_for_lab, why_not_sent
+from drengine.web.drill_roles import PlayedParts
 
 TRUST: Final = "trust"
 """The folder next to the bundle with the trusted public keys. An auditor gets it separately."""
@@ -530,10 +530,10 @@ class _Stage:
             VerificationError: no facts can be computed from the bundle. Other problems are
                 returned.
         """
-        from drengine.app.evidence.report import actions_document  # noqa: PLC0415 - slow to load
         from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - as above
         from drengine.evidence.bundle.timestamps import stored_checkpoints  # noqa: PLC0415 - with urllib
         from drengine.evidence.bundle.verify_bundle import verify_bundle  # noqa: PLC0415 - as above
+        from drengine.runs.reports.report import actions_document  # noqa: PLC0415 - slow to load
 
         with self._runs.open() as store:
             signer = key_signer(self._cast.sealing)
@@ -560,8 +560,8 @@ class _Stage:
 
     def write_report(self, run: RunId) -> Path | None:
         """Write the incident's report to the output folder; None if the run is no recovery."""
-        from drengine.app.incident.index import open_index  # noqa: PLC0415 - as above
-        from drengine.app.incident.report import write_incident_report  # noqa: PLC0415 - as above
+        from drengine.recover.incident.index import open_index  # noqa: PLC0415 - as above
+        from drengine.recover.incident.report import write_incident_report  # noqa: PLC0415 - as above
 
         with open_index(self._runs) as index:
             incident = index.incident_of(run)

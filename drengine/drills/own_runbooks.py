@@ -9,26 +9,26 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from drengine.app.command_needs import is_own_credential
-from drengine.app.home import Home
-from drengine.app.kit.config_file import load_config
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.runbooks import RunbookInUse, Runbooks, stands_for
-from drengine.app.library import catalogue, find_document, is_path
-from drengine.app.reporter import Reporter
-from drengine.app.secrets import SecretResolver
-from drengine.app.sign_in import SignIn
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import DrError, InputError, UsageError, Waiting
+from drengine.common.secret import USER_DELEGATION
+from drengine.common.shell import command
 from drengine.drills.situations import CLIENT_ADDRESS, FULL_RECOVERY, PROTECT_AGAIN, SITUATIONS
-from drengine.errors import DrError, InputError, UsageError, Waiting
+from drengine.host.commands.needs import is_own_credential
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.runbooks.library import catalogue, find_document, is_path
+from drengine.host.secrets import SecretResolver
+from drengine.host.sign_in import SignIn
+from drengine.kit.config_file import load_config
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.runbooks import RunbookInUse, Runbooks, stands_for
 from drengine.lab.commands import to_unset
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import COMMANDS
-from drengine.model.runbook import Gate, InputType
-from drengine.model.secret import USER_DELEGATION
 from drengine.runbook.inputs import with_own_names
 from drengine.runbook.suggest import did_you_mean
-from drengine.shell import command
+from drengine.runbook.types.catalogue import COMMANDS
+from drengine.runbook.types.runbook import Gate, InputType
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,24 +12,24 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from drengine.app.decisions.approve import GateAnswer, decide
-from drengine.app.decisions.deliver import submit_delivery
-from drengine.app.decisions.question import StepQuestion
-from drengine.app.decisions.request import write_request
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.status.view import RunView, read_run
+from drengine.common.errors import GuardError, InputError
+from drengine.common.ids import RunId
 from drengine.drills.processes import Child
-from drengine.errors import GuardError, InputError
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.people_times import ANSWER_MS, ceremony_ms
-from drengine.model.run import StepState
-from drengine.model.run import StepStatus as S
-from drengine.model.runbook import Gate
-from drengine.trust.enroll import KeyToEnrol, enrol
-from drengine.trust.keys import PrivateKey, make_key, public_pem
-from drengine.trust.signatures import Signer, key_signer
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.run import StepState
+from drengine.engine.state.run import StepStatus as S
+from drengine.engine.trust.enroll import KeyToEnrol, enrol
+from drengine.engine.trust.keys import PrivateKey, make_key, public_pem
+from drengine.engine.trust.signatures import Signer, key_signer
+from drengine.host.home import Home
+from drengine.runbook.types.people_times import ANSWER_MS, ceremony_ms
+from drengine.runbook.types.runbook import Gate
+from drengine.runs.decisions.approve import GateAnswer, decide
+from drengine.runs.decisions.deliver import submit_delivery
+from drengine.runs.decisions.question import StepQuestion
+from drengine.runs.decisions.request import write_request
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.view import RunView, read_run
 
 
 class GateDecision(NamedTuple):
@@ -87,7 +87,7 @@ class PlayedPeople:
 
     def answer(self, view: RunView) -> None:
         """Answer the open requests for approvals and deliveries."""
-        for name in ("drengine.app.library", "drengine.actions.registry"):
+        for name in ("drengine.host.runbooks.library", "drengine.actions.registry"):
             import_module(name)  # load them while the run begins, before anything waits for them
         for run, state in list(view.states.items()):
             for step in state.steps.values():

@@ -16,9 +16,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from drengine import shell
+from drengine.common import shell
+from drengine.common.errors import StepFailed
 from drengine.drills.turns import IdleReport
-from drengine.errors import StepFailed
 
 _PACKAGE: Final = str(Path(__file__).resolve().parents[2])
 _TAIL_LINES: Final = 12

@@ -6,20 +6,20 @@ import json
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from drengine.app.connect import SignedIn
-from drengine.app.home import Home
-from drengine.app.recover.found_loss import describe_found_loss
-from drengine.app.recover.options import AzureState, lost_hsm
-from drengine.app.recover.read_azure import locate_hsm
-from drengine.app.recover.reader import AzureReader
-from drengine.app.reporter import SILENT
-from drengine.app.sign_in import SignIn
-from drengine.errors import DrError
-from drengine.files import replace_file
-from drengine.model.canonical import canonical
-from drengine.model.incident import BY_ASSUMED_PROBE
-from drengine.model.plan import Plan
-from drengine.model.times import utc_text
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import DrError
+from drengine.common.files import replace_file
+from drengine.common.times import utc_text
+from drengine.engine.state.notes import BY_ASSUMED_PROBE
+from drengine.host.connect import SignedIn
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT
+from drengine.host.sign_in import SignIn
+from drengine.recover.planner.found_loss import describe_found_loss
+from drengine.recover.planner.options import AzureState, lost_hsm
+from drengine.recover.planner.read_azure import locate_hsm
+from drengine.recover.planner.reader import AzureReader
+from drengine.runbook.types.plan import Plan
 
 
 def record_loss(plan_file: str, hsm: str, probe_ms: int | None) -> None:

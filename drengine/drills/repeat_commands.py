@@ -10,9 +10,9 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.home import DATABASE
-from drengine.app.record_answers import RecordedCommand
 from drengine.drills.processes import Engine
+from drengine.host.home import DATABASE
+from drengine.host.record_answers import RecordedCommand
 from drengine.lab import commands
 
 DEFAULT_ESTATE: Final = "landing-zone"

@@ -8,7 +8,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, cast
 
-from drengine.clock import LabClock
+from drengine.common.clock import LabClock
+from drengine.common.times import utc_text
+from drengine.estate.inventory import Inventory
 from drengine.lab.spec import (
     ConsumerSpec,
     EstateSpec,
@@ -18,8 +20,6 @@ from drengine.lab.spec import (
     SubscriptionSpec,
     VaultSpec,
 )
-from drengine.model.inventory import Inventory
-from drengine.model.times import utc_text
 
 Values = Mapping[str, Any]
 """Values from the lab, under the names of the inputs of `mhsm-full-recovery`."""

@@ -15,9 +15,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from drengine.clock import Activity, LabClock
+from drengine.common.clock import Activity, LabClock
+from drengine.common.errors import CommandEnded, StepFailed
 from drengine.drills.turns import IdleReport, Turns
-from drengine.errors import CommandEnded, StepFailed
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 
@@ -79,7 +79,7 @@ class WaitSkipper(Activity):
 
     def _end_command(self) -> None:
         """Leave the event loop. That cancels its tasks, so a run is only interrupted."""
-        from drengine.drills.rehearsal import start_command  # noqa: PLC0415 - rarely needed
+        from drengine.drills.suggest_commands import start_command  # noqa: PLC0415 - rarely needed
 
         hint = f"Run '{start_command(self._lab.root)}', and then repeat this command."
         raise CommandEnded(StepFailed("the lab is stopped", hint=hint))

@@ -14,16 +14,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.status.view import RunView
+from drengine.common.errors import StepFailed
 from drengine.drills.people import PlayedPeople
 from drengine.drills.processes import Engine
-from drengine.errors import StepFailed
+from drengine.engine.state.run import StepStatus as S
 from drengine.lab import commands
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.store import JobQueue
-from drengine.model.catalogue import COMMANDS
-from drengine.model.run import StepStatus as S
+from drengine.runbook.types.catalogue import COMMANDS
+from drengine.runs.status.view import RunView
 
 _JOB_POLL_SECONDS: Final = 0.005
 _LONGEST_JOB_SECONDS: Final = 240.0

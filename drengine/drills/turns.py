@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final, NamedTuple
 
-from drengine.clock import Activity, Clock
+from drengine.common.clock import Activity, Clock
 
 REQUEST_MS: Final = 200
 """Three of four recorded requests took the service up to 112 ms; the rest is for the network."""

@@ -2,7 +2,7 @@
 
 A run's state is computed from its records alone, so a new process can resume it after a crash.
 
-Where a run is created and driven (`app/runs` calls both):
+Where a run is created and driven (`runs/drive` calls both):
 
 - `create_run.create_run` writes record 0 and reserves the run's target HSMs.
 - `driver.drive` is the loop. `core/decide` returns commands, `send` and `perform` carry them out,
@@ -16,7 +16,7 @@ Where a request is sent:
 
 Where an approval is checked:
 
-- when it arrives: `inbox.check_signature` checks its signature (`trust/check_approval`), and
+- when it arrives: `inbox.check_signature` checks its signature (`engine/trust/check_approval`), and
   `core/signals.judge` its role and whether it is for the gate's current request;
 - before each request: `core/gates` says which gates guard the step, and `check_gates` checks that
   their approvals are still valid and that the approved facts are unchanged.

@@ -8,7 +8,7 @@ A starter counts as having started the run, besides its initiator. In a fleet, t
 run's planner, submitters and workers. With a kit, they are everyone who has driven the run, or
 signed its requests or its journal copy.
 
-`app/run_versions` verifies each version of the kit before it is stored, and before it is used.
+`kit/run_versions` verifies each version of the kit before it is stored, and before it is used.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, digest, sha256_hex
-from drengine.model.first_record import FirstRecord
-from drengine.model.ids import RunId, root_of
-from drengine.model.records import KIT_VERSION, register_in, signed_payload
-from drengine.model.run import RunState
+from drengine.common.canonical_json import JsonObject, canonical, digest, sha256_hex
+from drengine.common.ids import RunId, root_of
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.first_record import FirstRecord
+from drengine.engine.state.records import KIT_VERSION, register_in, signed_payload
+from drengine.engine.state.run import RunState
 
 _STARTERS_PREFIX: Final = "starters-"
 _VERSION_PREFIX: Final = "version-"

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold, fold_one
-from drengine.journal.cache import BoundedCache
-from drengine.journal.codec import raise_damaged
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.records import Head, Record
-from drengine.model.run import RunState
+from drengine.engine.journal.cache import BoundedCache
+from drengine.engine.journal.codec import raise_damaged
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import Head, Record
+from drengine.engine.state.run import RunState
 
 MAX_CACHED_STATES: Final = 64
 """For how many runs `read_state` remembers the last state."""

@@ -11,14 +11,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.errors import InputError, InputFileError, JournalDamaged
-from drengine.files import write_whole
-from drengine.journal.locks import waiting_lock
-from drengine.model.canonical import canonical, parse_strict
-from drengine.model.findings import Acceptance
-from drengine.model.ids import RunId
-from drengine.model.times import instant_ms
-from drengine.text import decode_text
+from drengine.common.canonical_json import canonical, parse_strict
+from drengine.common.errors import InputError, InputFileError, JournalDamaged
+from drengine.common.files import write_whole
+from drengine.common.ids import RunId
+from drengine.common.text import decode_text
+from drengine.common.times import instant_ms
+from drengine.engine.journal.locks import waiting_lock
+from drengine.runbook.types.findings import Acceptance
 
 SCHEMA: Final = "drengine/actions/v1"
 FILE: Final = "corrective.json"

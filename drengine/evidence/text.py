@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.model.findings import format_count
-from drengine.shell import command
+from drengine.common.shell import command
+from drengine.runbook.types.findings import format_count
 
 if TYPE_CHECKING:  # every command loads this module, also `--version`
-    from drengine.model.outcome import MissingFacts, ProtectionFacts
+    from drengine.estate.recovery.outcome import MissingFacts, ProtectionFacts
 
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - all arithmetic here is UTC without a zone
 _SECOND: Final = 1_000

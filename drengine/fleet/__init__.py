@@ -14,7 +14,7 @@ check_campaign    check a campaign before it starts
 campaign_report   what a campaign has tested and missed
 
 board             what `fleet status` and the page of all runs show
-release           hold and release runs; `app/runs/holds` detects a restored database
+release           hold and release runs; `runs/drive/fleet_holds` detects a restored database
 open              open the tables; drain workers
 database          the tables of runs and workers
 campaign_tables   the tables of campaigns and drills

@@ -7,17 +7,17 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from drengine.app.runs.holds import Hold
-from drengine.app.status.summary import RunSummary
-from drengine.app.status.unreached import Unreached, unreached_notifications
+from drengine.common.ids import RunId
+from drengine.engine.journal.locks import owner_name
 from drengine.fleet.campaign_report import campaign_state
 from drengine.fleet.campaign_tables import current_drills
-from drengine.journal.locks import owner_name
-from drengine.model.ids import RunId
+from drengine.runs.drive.fleet_holds import Hold
+from drengine.runs.status.summary import RunSummary
+from drengine.runs.status.undelivered import Unreached, unreached_notifications
 
 if TYPE_CHECKING:
+    from drengine.engine.journal.store import JournalStore
     from drengine.fleet.database import FleetDatabase, FleetRun, Worker
-    from drengine.journal.store import JournalStore
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.app.status.notices import stuck_steps
-from drengine.app.status.result import RunResult, result_from_evidence
-from drengine.app.status.summary import unpurged_hsm_text
-from drengine.app.status.view import RunView, read_run
-from drengine.app.status.waits import waits_of
-from drengine.errors import DrError, StoreFailed
+from drengine.common.errors import DrError, StoreFailed
+from drengine.common.ids import RunId
+from drengine.common.times import typed_ms, utc_text
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunStatus
+from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.report.readiness import is_check, read_check
 from drengine.evidence.text import hsm_names, utc
 from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign, current_drills
 from drengine.fleet.schedule import Drill
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.outcome import Verdict
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunStatus
-from drengine.model.times import typed_ms, utc_text
-from drengine.runbook.in_words import role_in_words
+from drengine.runbook.expressions.in_words import role_in_words
+from drengine.runs.status.notices import stuck_steps
+from drengine.runs.status.result import RunResult, result_from_evidence
+from drengine.runs.status.summary import unpurged_hsm_text
+from drengine.runs.status.view import RunView, read_run
+from drengine.runs.status.waits import waits_of
 
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
+from drengine.common.ids import RunId
+from drengine.engine.journal.tables import Connection
+from drengine.engine.state.run import OVER
 from drengine.fleet.schedule import Campaign, Drill, read_campaign
-from drengine.journal.tables import Connection
-from drengine.model.ids import RunId
-from drengine.model.run import OVER
 
 if TYPE_CHECKING:
-    from drengine.journal.postgres_database import PostgresDatabase
+    from drengine.engine.journal.postgres_database import PostgresDatabase
 
 _PLANNING_SECONDS: Final = 600
 """A drill that no worker has planned after that time is given to another one."""

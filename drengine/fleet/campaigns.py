@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.home import Home
-from drengine.app.reporter import SILENT, Reporter
-from drengine.errors import InputError
-from drengine.files import read_text
+from drengine.common.errors import InputError
+from drengine.common.files import read_text
+from drengine.common.shell import command
+from drengine.common.times import utc_text
 from drengine.fleet.board import open_campaigns
 from drengine.fleet.campaign_report import build_report
 from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign
 from drengine.fleet.open import open_fleet, warn_without_workers
 from drengine.fleet.schedule import Campaign, read_campaign
-from drengine.model.times import utc_text
-from drengine.shell import command
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
 
 _MAX_BYTES: Final = 1024 * 1024
 

@@ -17,14 +17,14 @@ from urllib.parse import quote, urlsplit
 from celery import Celery, bootsteps, signals
 from celery.exceptions import SecurityWarning
 
-from drengine.app.notify.heartbeat import heartbeat_problem
-from drengine.app.secrets import SecretResolver
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 from drengine.fleet.continue_run import WorkerSetup, continue_run
 from drengine.fleet.database import ALIVE_SECONDS
 from drengine.fleet.open import open_fleet
 from drengine.fleet.slots import Slots
-from drengine.fleet.watch import PROBE, WorkerThreads
+from drengine.fleet.worker_threads import PROBE, WorkerThreads
+from drengine.host.secrets import SecretResolver
+from drengine.runs.notify.heartbeat import heartbeat_problem
 
 BROKER: Final = "DRENGINE_BROKER"
 PASSWORD: Final = "DRENGINE_BROKER_PASSWORD"  # noqa: S105 - the name of a variable

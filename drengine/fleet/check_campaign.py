@@ -6,20 +6,20 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.library import Library, catalogue, find_document, shipped_runbook_names
-from drengine.app.notify.addresses import read_addresses
-from drengine.app.plans.inputs_file import locate, refuse_ambiguous, with_paths
-from drengine.app.plans.routine import check_class
 from drengine.ceremony.domain_file import read_input_file
-from drengine.errors import InputError
+from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
+from drengine.common.errors import InputError
+from drengine.common.times import utc_text
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.fleet.schedule import Campaign, read_campaign
-from drengine.model.canonical import JsonObject, canonical, sha256_hex
-from drengine.model.runbook import Runbook, RunClass
-from drengine.model.times import utc_text
+from drengine.host.notifications.addresses import read_addresses
+from drengine.host.runbooks.library import Library, catalogue, find_document, shipped_runbook_names
 from drengine.runbook.inputs import resolve_inputs, with_own_names
-from drengine.runbook.production import listed_changes, production_changes
+from drengine.runbook.planning.production_changes import listed_changes, production_changes
+from drengine.runbook.types.runbook import Runbook, RunClass
 from drengine.runbook.yaml import parse_yaml
-from drengine.trust.register import read_trust
+from drengine.runs.plans.inputs_file import locate, refuse_ambiguous, with_paths
+from drengine.runs.plans.routine import check_class
 
 _MAX_INPUT_BYTES: Final = 256 * 1024 * 1024
 

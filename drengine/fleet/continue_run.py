@@ -15,30 +15,30 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.approvers import judge_at_cancel
-from drengine.app.home import Home
-from drengine.app.plans.make_plan import PlanRequest, make_plan
-from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.create import stored_plan
-from drengine.app.runs.drive import Stop, drive
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
-from drengine.azure.pace import BUCKET, PER_SECOND, Budget, sharing
 from drengine.azure.ports import AuthKind
-from drengine.clock import SystemClock
-from drengine.engine.cancel import cancel
+from drengine.azure.rate_limits import BUCKET, PER_SECOND, Budget, sharing
+from drengine.common.clock import SystemClock
+from drengine.common.errors import DrError, InputError, Locked, StoreFailed
+from drengine.common.ids import RunId
+from drengine.driver.cancel import cancel
+from drengine.driver.environment import Turn
 from drengine.engine.core.commands import StopReason
-from drengine.engine.environment import Turn
-from drengine.errors import DrError, InputError, Locked, StoreFailed
+from drengine.engine.journal.postgres_database import PostgresDatabase
+from drengine.engine.state.records import ENGINE
 from drengine.fleet.database import FleetDatabase
 from drengine.fleet.open import open_fleet
 from drengine.fleet.schedule import Campaign, Drill
 from drengine.fleet.submit_plans import submit_plan
-from drengine.journal.postgres_database import PostgresDatabase
-from drengine.model.ids import RunId
-from drengine.model.plan import Plan
-from drengine.model.records import ENGINE
-from drengine.model.runbook import RunClass
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.host.sign_in import SignIn
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.approvers import judge_at_cancel
+from drengine.runs.drive.create import stored_plan
+from drengine.runs.drive.drive import Stop, drive
+from drengine.runs.drive.options import Outputs, Start
+from drengine.runs.plans.make_plan import PlanRequest, make_plan
 
 IDLE_MS: Final = 10_000
 """If nothing in a run is due for this long, a worker leaves it to drive another run."""

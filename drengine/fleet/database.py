@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Self
 
-from drengine.app.runs import holds
+from drengine.common.ids import RunId
+from drengine.engine.journal.postgres_database import PostgresDatabase
+from drengine.engine.state.run import OVER
 from drengine.fleet.campaign_tables import CampaignTables
-from drengine.journal.postgres_database import PostgresDatabase
-from drengine.model.ids import RunId
-from drengine.model.run import OVER
+from drengine.runs.drive import fleet_holds
 
 OFFERED_SECONDS: Final = 20
 """A run that no worker took is offered again after that time: its message may be lost."""
@@ -60,7 +60,7 @@ _HAS_TABLES: Final = (
 _ADDED_TABLES: Final = (
     """SELECT set_config('role', tableowner, true) FROM pg_tables WHERE schemaname = current_schema
        AND tablename = 'fleet_runs' AND pg_has_role(tableowner, 'MEMBER')""",
-    *holds.TABLES,
+    *fleet_holds.TABLES,
     f"""CREATE TABLE fleet_failures (
          run text COLLATE "C" PRIMARY KEY, since {_NOW}, workers jsonb NOT NULL
        )""",
@@ -202,7 +202,7 @@ class FleetDatabase:
                 if db.execute(_MUST_ADD).fetchall():  # another process may have added them by now
                     for statement in _ADDED_TABLES:
                         db.execute(statement)
-        self.holds: Final = holds.FleetHolds(self.database)
+        self.holds: Final = fleet_holds.FleetHolds(self.database)
 
     def __enter__(self) -> Self:
         return self

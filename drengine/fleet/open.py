@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from drengine.app.home import DATABASE, Home
-from drengine.app.reporter import Reporter
-from drengine.errors import InputError
+from drengine.common.errors import InputError
+from drengine.host.home import DATABASE, Home
+from drengine.host.reporter import Reporter
 
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase

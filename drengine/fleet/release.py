@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from drengine.app.home import Home
-from drengine.app.runs.holds import ADVICE
-from drengine.errors import GuardError, InputError
+from drengine.common.errors import GuardError, InputError
 from drengine.fleet.board import open_holds
 from drengine.fleet.open import open_fleet
+from drengine.host.home import Home
+from drengine.runs.drive.fleet_holds import ADVICE
 
 
 def hold_all(home: Home, reason: str) -> list[str]:

@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.model.ids import GUID, STEP_ID
-from drengine.model.runbook import RunClass
-from drengine.model.times import DAY_MS, HOUR_MS, typed_ms
+from drengine.common.ids import GUID, STEP_ID
+from drengine.common.times import DAY_MS, HOUR_MS, typed_ms
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.problems import Problems
 from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.types.runbook import RunClass
 from drengine.runbook.yaml import Path, parse_yaml
 
 MOST_HSMS: Final = 1000

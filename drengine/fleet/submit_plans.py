@@ -7,24 +7,24 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from drengine.app.home import Home
-from drengine.app.notify.addresses import read_addresses
-from drengine.app.notify.attempt import address_problems
-from drengine.app.reporter import SILENT, Reporter
-from drengine.app.runs.create import check_plan, create, read_plan_file, stored_plan
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
-from drengine.app.status.view import WORKERS
-from drengine.app.store import find_run
+from drengine.common.errors import InputError, InputFileError
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_documents import add_starters
 from drengine.engine.run_state import read_state
-from drengine.errors import InputError, InputFileError
 from drengine.fleet.open import open_fleet, warn_without_workers
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId, root_of
-from drengine.model.plan import Plan
-from drengine.model.runbook import RunClass
-from drengine.shell import command
+from drengine.host.home import Home
+from drengine.host.notifications.addresses import read_addresses
+from drengine.host.notifications.attempt import address_problems
+from drengine.host.reporter import SILENT, Reporter
+from drengine.host.sign_in import SignIn
+from drengine.host.store import find_run
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.drive.create import check_plan, create, read_plan_file, stored_plan
+from drengine.runs.drive.options import Outputs, Start
+from drengine.runs.status.view import WORKERS
 
 if TYPE_CHECKING:
     from drengine.fleet.database import FleetDatabase

@@ -1,5 +1,5 @@
 """Define the formats of `drengine.yaml` and the kit, and decide which files in a kit are valid.
 
 The kit is untrusted transport: someone who can write to it may make it useless, and must gain
-nothing else. `app/kit` reads and writes it.
+nothing else. `kit` reads and writes it.
 """

@@ -19,8 +19,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from drengine import shell
-from drengine.errors import InputError, StepFailed
+from drengine.common import shell
+from drengine.common.errors import InputError, StepFailed
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.x509.oid import NameOID
 
-from drengine.errors import InternalError
+from drengine.common.errors import InternalError
 from drengine.lab import entra, governance, private_access
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import roles as arm_roles

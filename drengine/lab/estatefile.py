@@ -20,7 +20,8 @@ from typing import Any, Final
 
 import yaml
 
-from drengine.errors import InputFileError, UsageError
+from drengine.common.errors import InputFileError, UsageError
+from drengine.common.text import BACKSLASH_HINT, decode_text, json_as_yaml, plain_blanks
 from drengine.lab import faults, governance, spec
 from drengine.lab.arm.resource import NAME, NOT_EXTENDED_TO
 from drengine.lab.azure_regions import NAMED_REGIONS, region_key
@@ -28,7 +29,6 @@ from drengine.lab.blob.access import SKUS
 from drengine.lab.disasters import KINDS
 from drengine.lab.hsm.keystore import CURVES, OCT_SIZES, RSA_SIZES
 from drengine.lab.settings import find_setting_error as settings_misfit
-from drengine.text import BACKSLASH_HINT, decode_text, json_as_yaml, plain_blanks
 
 MAX_BYTES: Final = 8 * 1024 * 1024
 MAX_DEPTH: Final = 12

@@ -22,8 +22,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from drengine.errors import InputFileError
-from drengine.shell import command
+from drengine.common.errors import InputFileError
+from drengine.common.shell import command
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,16 +9,16 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from drengine.model.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue
-from drengine.model.findings import format_count
-from drengine.model.runbook import InputSpec, InputType, Runbook, Step
-from drengine.runbook.child import load_child
 from drengine.runbook.durations import format_duration
-from drengine.runbook.expression_syntax import Literal, parse_template
-from drengine.runbook.expressions import is_expression, references_in
+from drengine.runbook.expressions.evaluate import is_expression, references_in
+from drengine.runbook.expressions.in_words import condition_in_words, role_in_words, text_in_words
+from drengine.runbook.expressions.syntax import Literal, parse_template
 from drengine.runbook.graph import has_gate, upstream
-from drengine.runbook.in_words import condition_in_words, role_in_words, text_in_words
 from drengine.runbook.irreversible import IrreversibleAction, irreversible_actions
+from drengine.runbook.loading.child import load_child
+from drengine.runbook.types.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue
+from drengine.runbook.types.findings import format_count
+from drengine.runbook.types.runbook import InputSpec, InputType, Runbook, Step
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from drengine.text import strip_quotes
+from drengine.common.text import strip_quotes
 
 _WORDS: Final = {
     "d": "d|days?",

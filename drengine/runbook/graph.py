@@ -8,11 +8,11 @@ from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
 from typing import Final
 
-from drengine.errors import ExpressionError
-from drengine.model.runbook import Runbook, Step, StepKind
-from drengine.runbook.expression_syntax import parse_template
+from drengine.common.errors import ExpressionError
+from drengine.runbook.expressions.syntax import parse_template
 from drengine.runbook.problems import Problems
 from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.types.runbook import Runbook, Step, StepKind
 
 _MOST_CACHED: Final = 32
 

@@ -11,17 +11,17 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
-from drengine.keyfiles.wrapping import has_private_key
-from drengine.model.addresses import backup_folder, hsm_name, web_address
-from drengine.model.canonical import Json, parse_strict, plain
-from drengine.model.ids import GUID, HSM_NAME, LAB_HSM_NAME, region_key
-from drengine.model.runbook import InputSpec, InputType
-from drengine.model.secret import SECRET_SCHEMES, USER_DELEGATION, SecretRef
-from drengine.model.times import typed_time
+from drengine.common.addresses import backup_folder, hsm_name, web_address
+from drengine.common.canonical_json import Json, parse_strict, plain
+from drengine.common.ids import GUID, HSM_NAME, LAB_HSM_NAME, region_key
+from drengine.common.keyfiles.wrapping import has_private_key
+from drengine.common.secret import SECRET_SCHEMES, USER_DELEGATION, SecretRef
+from drengine.common.text import parse_boolean, strip_quotes
+from drengine.common.times import typed_time
 from drengine.runbook import durations
-from drengine.runbook.expression_functions import kind_of
+from drengine.runbook.expressions.functions import kind_of
 from drengine.runbook.suggest import did_you_mean, quote_text
-from drengine.text import parse_boolean, strip_quotes
+from drengine.runbook.types.runbook import InputSpec, InputType
 
 MAX_TEXT: Final = 64 * 1024
 MAX_JSON: Final = 4 * 1024 * 1024

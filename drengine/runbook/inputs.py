@@ -6,12 +6,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.errors import InputError
-from drengine.model.canonical import Json, JsonObject
-from drengine.model.plan import PlanPart
-from drengine.model.runbook import InputSpec, InputType, Runbook
+from drengine.common.canonical_json import Json, JsonObject
+from drengine.common.errors import InputError
 from drengine.runbook.input_types import MistypedInput, require_unit, typed_value
 from drengine.runbook.suggest import did_you_mean, quote_text
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import InputSpec, InputType, Runbook
 
 ReadFile = Callable[[str], JsonObject]
 

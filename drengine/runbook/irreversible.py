@@ -6,12 +6,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.model.canonical import Json
-from drengine.model.catalogue import Catalogue, Irreversible
-from drengine.model.runbook import Runbook, Step
-from drengine.runbook.expressions import texts
+from drengine.common.canonical_json import Json
+from drengine.common.text import parse_boolean
+from drengine.runbook.expressions.evaluate import texts
 from drengine.runbook.graph import upstream
-from drengine.text import parse_boolean
+from drengine.runbook.types.catalogue import Catalogue, Irreversible
+from drengine.runbook.types.runbook import Runbook, Step
 
 ALWAYS: Final = "${true}"
 

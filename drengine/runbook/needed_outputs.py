@@ -10,12 +10,12 @@ import json
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from drengine.model.canonical import Json, canonical
-from drengine.model.catalogue import CHECKED_COMMAND, COMMANDS
-from drengine.model.runbook import Step, StepKind
-from drengine.runbook.check_expressions import declared_outputs, expression_texts
-from drengine.runbook.expression_syntax import Call, Node, Reference, parse_template, walk
-from drengine.shell import NextCommand, next_command
+from drengine.common.canonical_json import Json, canonical
+from drengine.common.shell import NextCommand, next_command
+from drengine.runbook.expressions.syntax import Call, Node, Reference, parse_template, walk
+from drengine.runbook.loading.check_expressions import declared_outputs, expression_texts
+from drengine.runbook.types.catalogue import CHECKED_COMMAND, COMMANDS
+from drengine.runbook.types.runbook import Step, StepKind
 
 _BACKUPS: Final = frozenset(
     {"hsm.backup", "living.backup", "practice.backup", "standby.backup"},

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from drengine.errors import RunbookError
-from drengine.model.runbook import Position
+from drengine.common.errors import RunbookError
+from drengine.runbook.types.runbook import Position
 
 if TYPE_CHECKING:
     from drengine.runbook.yaml import Path, YamlTree

@@ -11,9 +11,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from drengine.errors import InputError
-from drengine.model.catalogue import Catalogue
-from drengine.model.runbook import Runbook, Step
+from drengine.common.errors import InputError
+from drengine.runbook.types.catalogue import Catalogue
+from drengine.runbook.types.runbook import Runbook, Step
 
 EARLY_LIMIT: Final = "2m"
 """The time limit of an added step that must not delay a recovery."""

@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
-from drengine.errors import InputError
-from drengine.model.canonical import Json
-from drengine.model.catalogue import WORK, WORK_ACTION, ActionSpec, Parameter, ParameterType
-from drengine.model.runbook import Runbook, Step
-from drengine.model.tasks import task_id
-from drengine.runbook.expressions import evaluate_command, inserted_values, resolve
+from drengine.common.canonical_json import Json
+from drengine.common.errors import InputError
+from drengine.engine.state.tasks import task_id
+from drengine.runbook.expressions.evaluate import evaluate_command, inserted_values, resolve
 from drengine.runbook.input_types import (
     MistypedInput,
     read_bool,
@@ -23,6 +21,8 @@ from drengine.runbook.input_types import (
     read_string_list,
     wrong_type,
 )
+from drengine.runbook.types.catalogue import WORK, WORK_ACTION, ActionSpec, Parameter, ParameterType
+from drengine.runbook.types.runbook import Runbook, Step
 
 
 def step_values(

@@ -13,10 +13,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 import yaml
 
-from drengine.errors import RunbookError
-from drengine.model.canonical import Json
-from drengine.runbook.suggest import quote_text
-from drengine.text import (
+from drengine.common.canonical_json import Json
+from drengine.common.errors import RunbookError
+from drengine.common.text import (
     BACKSLASH_HINT,
     BYTE_ORDER_MARK,
     UnknownEncoding,
@@ -24,6 +23,7 @@ from drengine.text import (
     json_as_yaml,
     plain_blanks,
 )
+from drengine.runbook.suggest import quote_text
 
 MAX_BYTES: Final = 256 * 1024
 MAX_DEPTH: Final = 20

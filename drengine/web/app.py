@@ -18,9 +18,9 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from drengine.actions.deliveries import MAX_FILE_BYTES
-from drengine.errors import DrError
-from drengine.installation import template_folder
-from drengine.trust.passkeys import normalize_address
+from drengine.common.errors import DrError
+from drengine.common.installation import template_folder
+from drengine.engine.trust.passkeys import normalize_address
 from drengine.web.decide import DecisionPages
 from drengine.web.pages import Pages
 from drengine.web.site import Site

@@ -18,25 +18,25 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
-from drengine.app.decisions import passkeys
-from drengine.app.decisions.approve import GateAnswer
-from drengine.app.decisions.passkeys import PendingStatement
-from drengine.app.decisions.prose import describe_request
-from drengine.app.decisions.question import StepQuestion, request_lines
-from drengine.app.decisions.request import exchange_certificate
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.kit.run_link import CALL_FILE, exchange_folder, kit_link
-from drengine.app.status.command_prefix import add_prefix, as_typed
-from drengine.app.status.next_commands import after_signal, answer_commands
-from drengine.app.status.view import read_run
-from drengine.app.status.waits import APPROVE, CEREMONY
-from drengine.errors import InputError
+from drengine.actions.gate_wording import describe_request
+from drengine.common.canonical_json import JsonObject, sha256_hex
+from drengine.common.errors import InputError
+from drengine.common.ids import RunId, root_of
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
 from drengine.evidence.text import visible
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, sha256_hex
-from drengine.model.ids import RunId, root_of
-from drengine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
+from drengine.host.home import Home
+from drengine.kit.run_link import CALL_FILE, exchange_folder, kit_link
+from drengine.runs.decisions import passkeys
+from drengine.runs.decisions.approve import GateAnswer
+from drengine.runs.decisions.passkeys import PendingStatement
+from drengine.runs.decisions.question import StepQuestion, request_lines
+from drengine.runs.decisions.request import exchange_certificate
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.command_prefix import add_prefix, as_typed
+from drengine.runs.status.next_commands import after_signal, answer_commands
+from drengine.runs.status.view import read_run
+from drengine.runs.status.waits import APPROVE, CEREMONY
 from drengine.web.run_page import page_commands
 from drengine.web.site import Site, download_response, person_of, read_upload
 

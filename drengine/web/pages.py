@@ -12,21 +12,21 @@ from starlette.datastructures import UploadFile
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 
-from drengine.app.decisions.note import add_note
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.evidence.report import report_page
-from drengine.app.status.closures import kit_of_run
-from drengine.app.status.summary import Overview
-from drengine.app.status.view import read_run
-from drengine.app.store import find_run
-from drengine.errors import DrError, InputError, JournalError
+from drengine.common.errors import DrError, InputError, JournalError
+from drengine.common.ids import RunId, root_of
+from drengine.engine.state.notes import SEALED, done_text
+from drengine.engine.state.records import documents_of
 from drengine.fleet.board import read_board
 from drengine.fleet.open import open_fleet
-from drengine.model.ids import RunId, root_of
-from drengine.model.incident import SEALED, done_text
-from drengine.model.records import documents_of
+from drengine.host.store import find_run
+from drengine.runs.decisions.note import add_note
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.history.task_closures import kit_of_run
+from drengine.runs.reports.report import report_page
+from drengine.runs.status.summary import Overview
+from drengine.runs.status.view import read_run
 from drengine.web.decide import DecisionPages, name_in_trust
-from drengine.web.parts import PlayedPart, PlayedParts
+from drengine.web.drill_roles import PlayedPart, PlayedParts
 from drengine.web.run_page import TONES, work_id
 from drengine.web.site import Site, download_response, person_of, read_upload
 from drengine.web.stream import Feed

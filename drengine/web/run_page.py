@@ -12,8 +12,23 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from drengine.app.status.auto_heal import KEEP_STILL, LOST_IF_LATE, estimate_for_run
-from drengine.app.status.board import (
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.ids import RunId
+from drengine.common.shell import NextCommand
+from drengine.common.times import MINUTE_MS
+from drengine.engine.state.notes import NOTED
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState
+from drengine.engine.state.run import StepStatus as S
+from drengine.engine.state.tasks import ManualTask
+from drengine.estate.recovery.unpurged_hsm import unpurged_hsm_lines
+from drengine.evidence.report.appearance import Tone
+from drengine.evidence.text import hsm_names, minute
+from drengine.runbook.expressions.in_words import role_in_words
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.planned_steps import PlannedStep
+from drengine.runs.status.auto_heal import KEEP_STILL, LOST_IF_LATE, estimate_for_run
+from drengine.runs.status.board import (
     PHASE_SYMBOLS,
     BoardRow,
     Phase,
@@ -24,35 +39,20 @@ from drengine.app.status.board import (
     symbol_of,
     why_check_failed,
 )
-from drengine.app.status.command_prefix import add_prefix, as_typed, task_command
-from drengine.app.status.copy_left import unpurged_hsm_lines
-from drengine.app.status.events import Event
-from drengine.app.status.next_commands import next_commands
-from drengine.app.status.notices import (
+from drengine.runs.status.command_prefix import add_prefix, as_typed, task_command
+from drengine.runs.status.events import Event
+from drengine.runs.status.next_commands import next_commands
+from drengine.runs.status.notices import (
     blocking_findings,
     closed_tasks,
     notices,
     open_task_lines,
     stuck_steps,
 )
-from drengine.app.status.planned import PlannedStep
-from drengine.app.status.result import RunResult
-from drengine.app.status.view import RunView, step_name
-from drengine.app.status.waits import RunWait, waits_of
-from drengine.evidence.report.appearance import Tone
-from drengine.evidence.text import hsm_names, minute
-from drengine.model.canonical import sha256_hex
-from drengine.model.ids import RunId
-from drengine.model.incident import NOTED
-from drengine.model.records import Record
-from drengine.model.run import RunState
-from drengine.model.run import StepStatus as S
-from drengine.model.runbook import RunClass
-from drengine.model.tasks import ManualTask
-from drengine.model.times import MINUTE_MS
-from drengine.runbook.in_words import role_in_words
-from drengine.shell import NextCommand
-from drengine.web.parts import role_of
+from drengine.runs.status.result import RunResult
+from drengine.runs.status.view import RunView, step_name
+from drengine.runs.status.waits import RunWait, waits_of
+from drengine.web.drill_roles import role_of
 
 TONES: Final = {"green": "good", "yellow": "care", "red": "bad", "cyan": "calm"}
 _MAX_STEP_EVENTS: Final = 20

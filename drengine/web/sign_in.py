@@ -16,11 +16,11 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from drengine.errors import InputFileError
-from drengine.files import write_whole
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.times import DAY_MS
+from drengine.common.errors import InputFileError
+from drengine.common.files import write_whole
+from drengine.common.ids import RunId
+from drengine.common.times import DAY_MS
+from drengine.engine.journal.store import JournalStore
 
 _LOG: Final = "log.jsonl"
 _LARGEST_LOG: Final = 4 << 20

@@ -15,13 +15,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from drengine.actions.deliveries import MAX_FILE_BYTES
-from drengine.app.home import Home
-from drengine.app.reporter import SILENT, Reporter
-from drengine.app.status.command_prefix import add_prefix
+from drengine.common.ids import root_of
+from drengine.engine.journal.store import JournalStore
 from drengine.evidence.report.render import render_page
 from drengine.evidence.text import hsm_names
-from drengine.journal.store import JournalStore
-from drengine.model.ids import root_of
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.runs.status.command_prefix import add_prefix
 from drengine.web.sign_in import InvitedPerson, SignIns
 
 

@@ -14,18 +14,18 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from drengine.app.home import Home
-from drengine.app.kit.run_view import with_kit
-from drengine.app.status.events import Event, Events
-from drengine.app.status.planned import planned_steps, poll_limits
-from drengine.app.status.result import RunResult, verdict_of
-from drengine.app.status.unreached import unreached_lines, unreached_notifications
-from drengine.app.status.view import RunFollower
+from drengine.common.ids import RunId
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import ENGINE, Record, RecordType
 from drengine.evidence.report.render import render_part
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.records import ENGINE, Record, RecordType
-from drengine.web import parts
+from drengine.host.home import Home
+from drengine.runs.history.planned_steps import planned_steps, poll_limits
+from drengine.runs.status.events import Event, Events
+from drengine.runs.status.kit_view import with_kit
+from drengine.runs.status.result import RunResult, verdict_of
+from drengine.runs.status.undelivered import unreached_lines, unreached_notifications
+from drengine.runs.status.view import RunFollower
+from drengine.web import drill_roles as parts
 from drengine.web.run_page import PageContext, PageHeader, PageParts, PhaseGroup, build_page_parts
 
 _POLL_SECONDS: Final = 0.25

@@ -110,7 +110,7 @@ def test_the_network_guard_watches_a_new_interpreter_that_a_fork_starts(environm
 
 
 def test_a_fork_reads_its_own_failpoint():
-    code = "from drengine import failpoints; print(failpoints._armed.number)"
+    code = "from drengine.common import failpoints; print(failpoints._armed.number)"
     environment = {"DRENGINE_FAILPOINT": "*:3:kill"}
     assert subprocess.check_output(launcher.code_command(code), env=environment) == b"3\n"
 

@@ -14,7 +14,7 @@ from architecture.shipped_names import DEFINE_THE_NAMES, EXCEPTIONS, names_in
 from architecture.source import ROOT, Module, parse_package
 
 from drengine.cli.main import run
-from drengine.installation import manual_pages
+from drengine.common.installation import manual_pages
 
 HOME_VARIABLES = {"DRENGINE_HOME", "DRENGINE_LAB", "DRENGINE_DATABASE"}
 TERMINAL = {"print", "input", "sys.exit", "sys.stdout", "sys.stderr", "signal.signal"}
@@ -44,7 +44,7 @@ def test_only_the_home_and_the_lab_name_the_variables_of_a_home(modules):
         for file, module in modules.items()
         if any(node.value in HOME_VARIABLES for node in module.constants)
     }
-    assert {file for file in files if not file.startswith("lab/")} == {"app/home.py"}
+    assert {file for file in files if not file.startswith("lab/")} == {"host/home.py"}
 
 
 def uses_terminal(node):
@@ -66,7 +66,7 @@ def test_app_neither_prints_nor_exits_nor_handles_signals(modules):
         if file.startswith("app/") and any(map(uses_terminal, module.nodes))
     }
     # The sender of notifications and the supervisor of a command are programs of their own.
-    assert files == {"app/notify/send.py", "app/command_supervisor.py"}
+    assert files == {"host/notifications/send.py", "host/commands/supervisor.py"}
 
 
 # No code decides by the name of a runbook, action or step; see shipped_names.py.
@@ -102,7 +102,7 @@ def test_every_command_that_a_text_of_the_package_names_exists(texts):
 
 
 def test_every_value_in_a_printed_command_is_quoted_by_one_function(texts):
-    """`drengine.shell.command` quotes; an f-string would print a path as it is."""
+    """`drengine.common.shell.command` quotes; an f-string would print a path as it is."""
     unquoted = [(file, text) for file, text in texts if unquoted_in(text)]
     # Names of custodians behind a command in quotes.
     assert [(file, text) for file, text in unquoted if file != "cli/ceremony/ready.py"] == []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drengine.installation import template_folder
+from drengine.common.installation import template_folder
 
 MAX_LINE_LENGTH = 120
 

@@ -19,12 +19,12 @@ from support import launcher
 from support.checked_estate import Estate, checked_estate
 from support.kits import signer
 
-from drengine.kit.records import sign_record
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.ids import RunId
+from drengine.common.times import DAY_MS
+from drengine.engine.state.records import Draft
+from drengine.kit.format.records import sign_record
 from drengine.lab import commands
-from drengine.model.canonical import sha256_hex
-from drengine.model.ids import RunId
-from drengine.model.records import Draft
-from drengine.model.times import DAY_MS
 
 ROUNDS = 5
 

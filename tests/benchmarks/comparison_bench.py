@@ -18,9 +18,9 @@ from lab_bench import running
 from reporting import Figure, show
 from support import launcher
 
+from drengine.common.times import instant_ms
+from drengine.estate.differences.estate import compare_estate
 from drengine.lab import commands, spec
-from drengine.model.differences.estate import compare_estate
-from drengine.model.times import instant_ms
 
 
 def children_seconds() -> float:

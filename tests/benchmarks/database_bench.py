@@ -16,8 +16,8 @@ from journal_bench import APPENDS, RUN, Appends, Inserts, batch
 from reporting import Figure, show
 from support.postgres_server import NoPostgres, running
 
-from drengine.journal.postgres import PostgresStore
-from drengine.model.records import Draft
+from drengine.engine.journal.postgres import PostgresStore
+from drengine.engine.state.records import Draft
 
 BATCHES = 60
 WARMING = 500

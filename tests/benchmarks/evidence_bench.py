@@ -27,13 +27,13 @@ from typing import Any
 from support import launcher
 from support.memory_store import MemoryStore
 
+from drengine.common.canonical_json import canonical
+from drengine.common.ids import RunId
+from drengine.engine.state.records import Draft
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.render import render_html
-from drengine.model.canonical import canonical
-from drengine.model.ids import RunId
-from drengine.model.records import Draft
-from drengine.model.records import RecordType as R
 
 TALES = Path(__file__).resolve().parents[1] / "unit" / "evidence"
 GOALS = {
@@ -54,7 +54,7 @@ _VERIFY = """
 import json, resource, sys, time
 from pathlib import Path
 from drengine.evidence.bundle.verify_bundle import verify_bundle
-from drengine.trust.register import read_trust
+from drengine.engine.trust.trust_folder import read_trust
 trust = read_trust(Path(sys.argv[2]))
 verify_bundle(Path(sys.argv[3]), trust)
 before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -138,7 +138,7 @@ def _store_of(bundle: Path) -> MemoryStore:
 
 
 def _draft(doc: Mapping[str, Any]) -> Draft:
-    from drengine.model.times import utc_ms
+    from drengine.common.times import utc_ms
 
     wall = utc_ms(doc["wall"]) if "wall" in doc else None
     kind, at = R(doc["type"]), utc_ms(doc["at"])

@@ -33,13 +33,13 @@ from typing import Final
 from reporting import Figure, show
 from side_by_side import DRENGINE, LOOK_SECONDS, ByDrengine, Twin, twin
 
+from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold
-from drengine.journal import cache
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal import cache
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Draft, Head, Lease
+from drengine.engine.state.records import RecordType as R
 from drengine.lab import commands
-from drengine.model.ids import RunId
-from drengine.model.records import Draft, Head, Lease
-from drengine.model.records import RecordType as R
 
 APPENDS: Final = 50
 BATCHES: Final = 90

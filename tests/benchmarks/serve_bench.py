@@ -25,12 +25,12 @@ from cli.conftest import Story
 from reporting import Figure, show
 from support import launcher
 
+from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold, fold_one
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.incident import NOTED
-from drengine.model.records import Draft
-from drengine.model.records import RecordType as R
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.notes import NOTED
+from drengine.engine.state.records import Draft
+from drengine.engine.state.records import RecordType as R
 from drengine.web.sign_in import SignIns
 
 RUN = RunId("r-0123456789ab")

@@ -32,14 +32,14 @@ from ceremony_bench import az_command
 from reporting import Figure, show
 from support import launcher
 
-from drengine.app.recover.plan_request import MAX_PROPOSED_PARALLEL
-from drengine.app.status.view import RunFollower
+from drengine.common.ids import run_id_of
 from drengine.drills.people import PlayedPeople, create_cast
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec, KeySpec
-from drengine.model.ids import run_id_of
+from drengine.recover.planner.plan_request import MAX_PROPOSED_PARALLEL
+from drengine.runs.status.view import RunFollower
 
 TARGET: Final = "contoso--hsm-new"
 ROOT: Final = Path(__file__).parents[2]

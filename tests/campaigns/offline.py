@@ -16,7 +16,7 @@ from pathlib import Path
 
 from benchmarks.ceremony_bench import by_contributions, write_ceremony
 
-from drengine.installation import manual_pages
+from drengine.common.installation import manual_pages
 
 ISOLATED = (
     *("unshare", "--map-root-user", "--net"),

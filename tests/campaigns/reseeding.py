@@ -31,12 +31,12 @@ from support import launcher
 
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
-from drengine.engine.chain import Chain
+from drengine.common.addresses import NamedHsm
+from drengine.common.ids import run_id_of
+from drengine.driver.chain import Chain
+from drengine.estate.azure_resources import Operation, OperationState, RoleAssignment
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import Operation, OperationState, RoleAssignment
-from drengine.model.ids import run_id_of
 
 PRIMARY, SECONDARY = "sqlmi-a", "sqlmi-b"
 COPIES = [f"{SECONDARY}/orders", f"{SECONDARY}/payments"]

@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from drengine.actions.sqlserver.scripts import render_scripts
-from drengine.model.sqlservers import KINDS, parse_servers
+from drengine.estate.consumers.sql_servers import KINDS, parse_servers
 
 PARSER = "mssqlcli/mssqltoolsservice/bin/Microsoft.SqlServer.TransactSql.ScriptDom.dll"
 PARSE = """

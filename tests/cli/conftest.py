@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from drengine.app.library import find_document
 from drengine.cli.main import run
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.canonical import sha256_hex
-from drengine.model.ids import RunId
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import Draft
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.ids import RunId
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Draft
+from drengine.engine.state.records import RecordType as R
+from drengine.host.runbooks.library import find_document
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
 
 ENVIRONMENT = ("DRENGINE_LAB", "DRENGINE_AUTH", "XDG_DATA_HOME", "NO_COLOR", "CI")
 

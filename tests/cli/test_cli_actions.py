@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.evidence.corrective_actions_store import (
     FILE,
     open_action,
     read_actions,
     read_actions_document,
 )
-from drengine.journal.sqlite import SqliteStore
 
 STORIES = Path(__file__).parents[1] / "unit/evidence/conftest.py"
 

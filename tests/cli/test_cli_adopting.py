@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.recover.documents import RecoveryDocuments
-from drengine.app.status.recoveries import list_runs
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
+from drengine.recover.planner.find_documents import RecoveryDocuments
+from drengine.runs.history.recoveries import list_runs
 
 RUN = "r-0123456789ab"
 HINT = f"drengine recover --hsm contoso-hsm --class drill --input adopt={RUN}"

@@ -15,15 +15,15 @@ from dataclasses import replace
 import pytest
 from support.gated_run import Place, Token
 
-from drengine.app.decisions.approve import VALID_MS, sign_decision
-from drengine.app.decisions.note import new_note
-from drengine.app.home import Home
 from drengine.cli.decisions.signer import signer_from_options
-from drengine.engine.inbox import note_request_of
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.records import RecordType as R
-from drengine.trust.dsse import pae
-from drengine.trust.register import read_trust
+from drengine.driver.inbox import note_request_of
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.trust.dsse import pae
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.host.home import Home
+from drengine.runs.decisions.approve import VALID_MS, sign_decision
+from drengine.runs.decisions.note import new_note
 
 OFFICER = "security-officer"
 AWAY = ("--role", OFFICER, "--reason", "checked by hand")

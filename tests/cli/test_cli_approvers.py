@@ -10,15 +10,15 @@ from types import SimpleNamespace
 import pytest
 from support.soft_passkey import PAGE, SoftPasskey
 
-from drengine.app.approvers import check_gates
-from drengine.app.library import Library, catalogue, find_document
-from drengine.errors import GuardError
-from drengine.model.canonical import sha256_hex
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.runbook import RunClass
-from drengine.trust.keys import make_key, public_pem
-from drengine.trust.passkeys import fingerprint, short_code
-from drengine.trust.register import read_trust
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import GuardError
+from drengine.engine.trust.keys import make_key, public_pem
+from drengine.engine.trust.passkeys import fingerprint, short_code
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.host.runbooks.library import Library, catalogue, find_document
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.approvers import check_gates
 
 GUIDE = Path(__file__).parents[2] / "docs" / "without-a-kit.md"
 GATES = ("declare", "approve-upload", "approve-restore", "repoint/approve-repoint")

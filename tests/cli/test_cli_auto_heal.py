@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from drengine.app.status.auto_heal import estimate_for_plan, estimate_for_run, heal_lines
+from drengine.common.times import instant_ms
+from drengine.engine.state.run import RunStatus, StepState, StepStatus
 from drengine.evidence.report.render import render_part
-from drengine.model.run import RunStatus, StepState, StepStatus
-from drengine.model.times import instant_ms
+from drengine.runs.status.auto_heal import estimate_for_plan, estimate_for_run, heal_lines
 from drengine.web.run_page import Clocks, Heal
 
 MINUTE = 60_000

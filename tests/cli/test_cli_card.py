@@ -10,13 +10,13 @@ import pytest
 from support.gated_run import Person
 from support.markup import unwrapped
 
-from drengine.app.library import find_document
-from drengine.app.status import card
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.report import pdf
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
+from drengine.host.runbooks.library import find_document
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.status import card
 
 SUMMARY = {
     "title": "Recover a Managed HSM",

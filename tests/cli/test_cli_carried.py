@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 from support.kit_requests import RUN, Keyboard, request
+from support.kits import Site, first_content, private_key, public_key, signer, with_person
 
-from drengine.app.decisions.offline import read_signed
-from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.messages import follow_carried_versions, queue_call
 from drengine.cli.kit.person import TerminalPerson
-from drengine.errors import KitRefused, UsageError
-from drengine.kit.call import CeremonyCall, GateCall, KitCall
-from drengine.kit.people import remove
-from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
+from drengine.common.errors import KitRefused, UsageError
+from drengine.kit.format.call import CeremonyCall, GateCall, KitCall
+from drengine.kit.format.members import remove
+from drengine.kit.identity import Identity, save_identity
+from drengine.kit.messages import follow_carried_versions, queue_call
+from drengine.runs.decisions.offline import read_signed
 
 CALL = KitCall(
     RUN,

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 import click
 import pytest
 
-from drengine.clock import SystemClock
-from drengine.engine.cancel import cancel
+from drengine.common.clock import SystemClock
+from drengine.common.errors import JournalError
+from drengine.driver.cancel import cancel
 from drengine.engine.core.fold import fold
-from drengine.errors import JournalError
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 RUN = "r-0123456789ab"
 STEPS = ("create-hsm", "restore", "delete-copy", "purge-copy")
@@ -85,7 +85,7 @@ def test_a_run_that_must_clean_up_is_not_ended_without_it(rehearsal):
 
 def test_a_child_that_must_clean_up_is_rolled_back_with_its_root(monkeypatch):
     state = Mock(must_clean_up=True, handed_to="")
-    monkeypatch.setattr("drengine.engine.cancel.read_state", lambda *_: state)
+    monkeypatch.setattr("drengine.driver.cancel.read_state", lambda *_: state)
     with pytest.raises(JournalError) as refused:
         cancel(Mock(), f"{RUN}/rebuild", "me", "operator:me", "", SystemClock(), approvers=None)
     assert refused.value.hint.startswith(f"drengine rollback {RUN} --reason TEXT")

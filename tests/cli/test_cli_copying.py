@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.runs import copy_journals
-from drengine.app.runs.copy_journals import Copier
-from drengine.errors import NotCopied
-from drengine.journal.copies import JournalCopy
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.common.errors import NotCopied
+from drengine.common.ids import RunId
+from drengine.engine.journal.copies import JournalCopy
+from drengine.engine.state.records import RecordType as R
+from drengine.runs.drive import copy_journals
+from drengine.runs.drive.copy_journals import Copier
 
 RUN = RunId("r-0123456789ab")
 

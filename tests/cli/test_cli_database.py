@@ -11,7 +11,7 @@ import psycopg
 import pytest
 from support import launcher
 
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from campaigns.simulation.scene import restore_blob
 
 from drengine.ceremony.documents.transcript import transcript_beside
 from drengine.cli.ceremony.combine import one_machine_transcript
-from drengine.model.canonical import sha256_hex
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
+from drengine.common.canonical_json import sha256_hex
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
 
 RUN = "r-0123456789ab"
 EXCHANGE = "AB" * 21 + "A"
@@ -120,7 +120,9 @@ def test_custodians_are_named_by_who_delivers_and_by_the_register(
         discovery={"groups": [], "domain": {"custodians": ["x-1", "x-2", "x-3"]}}
     )
     monkeypatch.setattr(told.store.__class__, "get_document", lambda *_: {})
-    monkeypatch.setattr("drengine.model.plan.Plan.from_json", lambda _: SimpleNamespace(root=part))
+    monkeypatch.setattr(
+        "drengine.runbook.types.plan.Plan.from_json", lambda _: SimpleNamespace(root=part)
+    )
     names = {"x-1": "Ann", "x-3": "Cem"}
 
     def of(x5t_256, _):

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from drengine.cli.crash import record_crash
+from drengine.common.ids import RunId
 from drengine.drills import drill
 from drengine.drills.drill import KeysBack
 from drengine.lab.commands import INHERITED_VARIABLES
-from drengine.model.ids import RunId
 
 REASONS = ("the run is stopped", "restore: refused\nby the service")
 RUN = RunId("r-0123456789ab")

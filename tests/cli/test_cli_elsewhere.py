@@ -11,18 +11,18 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.copy_folder import check_copy_folder, open_copy, previous_copy_folder
-from drengine.app.home import Home
-from drengine.app.reporter import SILENT
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError, JournalError, UsageError
-from drengine.journal.copies import JournalCopy
-from drengine.journal.export import import_run
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
-from drengine.model.runbook import RunClass
+from drengine.common.errors import InputError, JournalError, UsageError
+from drengine.common.ids import RunId
+from drengine.engine.journal.copies import JournalCopy
+from drengine.engine.journal.export import import_run
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.copy_folder import check_copy_folder, open_copy, previous_copy_folder
 
 RUN = RunId("r-0123456789ab")
 CHILD = RunId(f"{RUN}/late")

@@ -17,16 +17,17 @@ import click
 import pytest
 from support import launcher
 
-from drengine import engine, errors
-from drengine.app.evidence import inventory
-from drengine.app.home import Home
-from drengine.app.library import Library, catalogue
-from drengine.app.plans.make_plan import _hinting_at_storage_inputs
-from drengine.app.sign_in import SignIn
+from drengine import engine
 from drengine.cli import main as entry
-from drengine.errors import DrError, InputError, NotAuthorized
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.codes import CODES, EXIT_CODES
+from drengine.common import errors
+from drengine.common.error_codes import CODES, EXIT_CODES
+from drengine.common.errors import DrError, InputError, NotAuthorized
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.host.home import Home
+from drengine.host.runbooks.library import Library, catalogue
+from drengine.host.sign_in import SignIn
+from drengine.protect.readiness import take_inventory
+from drengine.runs.plans.make_plan import _hinting_at_storage_inputs
 
 RUNBOOK = """\
 apiVersion: drengine/v1
@@ -297,11 +298,13 @@ def test_what_looks_on_behind_an_error_of_an_inventory_is_ended(monkeypatch):
         finally:
             told.append("closed")
 
-    monkeypatch.setattr(inventory, "signed_in", closing)
-    monkeypatch.setattr(inventory, "take_inventory", looks)
+    monkeypatch.setattr(take_inventory, "signed_in", closing)
+    monkeypatch.setattr(take_inventory, "take_inventory", looks)
     with pytest.raises(InputError):
-        inventory.write_inventory(
-            Home(Path("unused")), inventory.InventoryRequest("hsm", Path("unused.json")), SignIn()
+        take_inventory.write_inventory(
+            Home(Path("unused")),
+            take_inventory.InventoryRequest("hsm", Path("unused.json")),
+            SignIn(),
         )
     assert told == ["ended", "closed"]
 
@@ -332,8 +335,8 @@ def test_a_resume_signs_in_as_the_run_was_begun(command, story, monkeypatch, wor
     def signed_in(_home, sign_in, *_arguments, **_named):
         raise NotAuthorized(f"signing in by {sign_in.kind}")
 
-    monkeypatch.setattr("drengine.app.runs.drive.signed_in", signed_in)
-    monkeypatch.setattr("drengine.app.runs.drive.check_lab", lambda *_, **__: None)
+    monkeypatch.setattr("drengine.runs.drive.drive.signed_in", signed_in)
+    monkeypatch.setattr("drengine.runs.drive.drive.check_lab", lambda *_, **__: None)
     begun = story().plans()
     begun.store.put_document(begun.run, "auth", {"kind": "environment"})
     assert f"signing in by {kind}" in command("resume", begun.run, *words).err

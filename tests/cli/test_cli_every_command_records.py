@@ -10,11 +10,11 @@ import click
 import pytest
 
 import drengine
-from drengine.app.record_answers import current_listener
 from drengine.azure.request_log import Flight
 from drengine.cli.kit.options import kit_options
 from drengine.cli.main import cli
 from drengine.cli.options import auth_option
+from drengine.host.record_answers import current_listener
 
 # A new command either gets the option or is added here. The lab never reaches Azure.
 WITHOUT_AZURE = {
@@ -70,7 +70,7 @@ def test_sessions_with_azure_are_opened_where_they_are_recorded():
         if re.search(r"\bsession_of\b", path.read_text())
     }
     # The database's token is all that the third one asks for.
-    assert callers == {"azure/auth.py", "app/azure_session.py", "app/database_token.py"}
+    assert callers == {"azure/auth.py", "host/azure_session.py", "host/database_token.py"}
 
 
 @click.group()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drengine.model.run import RunStatus, StepStatus
+from drengine.engine.state.run import RunStatus, StepStatus
 
 
 def test_an_action_says_when_it_cannot_be_undone_and_what_it_creates(command):

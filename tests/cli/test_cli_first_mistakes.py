@@ -6,8 +6,8 @@ import pytest
 
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.cli.main import run
-from drengine.errors import DrError
-from drengine.model.canonical import parse_strict
+from drengine.common.canonical_json import parse_strict
+from drengine.common.errors import DrError
 
 
 def test_a_certificate_is_not_called_a_damaged_security_domain_file():

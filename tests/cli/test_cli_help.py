@@ -93,7 +93,7 @@ ALL = (*HEAVY, "yaml", "pydantic", "rich", "jinja2", "transitions", "sqlite3", "
     ("lines", "heavy"),
     [
         (["--help", "--version", "completion bash"], ALL),
-        (["--version"], ("drengine.model.outcome", "drengine.model.cloud")),
+        (["--version"], ("drengine.estate.recovery.outcome", "drengine.estate.azure_resources")),
         (["status", "status --all", "validate mhsm-full-recovery"], HEAVY),
         (
             ["explain exit-codes", "explain DR-O001", "explain K09", "explain actions", "rules"],
@@ -111,7 +111,7 @@ def test_light_commands_load_nothing_heavy(lines, heavy):
 
 
 def test_a_client_of_the_lab_is_started_without_the_libraries_that_it_may_need_itself():
-    modules = ("cli.lab.lab", "drills.rehearsal", "app.telemetry.settings", "lab.commands")
+    modules = ("cli.lab.lab", "drills.suggest_commands", "runs.telemetry.settings", "lab.commands")
     heavy = (*HEAVY, "yaml", "pydantic", "transitions")
     code = "".join(f"import drengine.{name}\n" for name in modules)
     code += BUDGET.format(lines=[], heavy=heavy)

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from drengine.cli import output
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 HOSTILE = "\x1b[2J\x1b]0;owned\x07\x9b8m\u202efdp.exe\x08\x08<b>{{7*7}}"
 FORBIDDEN = set("\x1b\x07\x08\x9b\u202e")

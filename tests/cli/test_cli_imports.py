@@ -10,11 +10,11 @@ import time
 import pytest
 from support.gated_run import Person, Place
 
-from drengine.journal.sqlite import SqliteStore
-from drengine.keyfiles import encryption
-from drengine.trust.approvers import Approver, TrustedPublicKey
-from drengine.trust.keys import keyid_of, make_key, public_pem, save_key
-from drengine.trust.register import ApproverRegister
+from drengine.common.keyfiles import encryption
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.trust.approvers import Approver, TrustedPublicKey
+from drengine.engine.trust.keys import keyid_of, make_key, public_pem, save_key
+from drengine.engine.trust.trust_folder import ApproverRegister
 
 PASSPHRASE = "five words nobody would guess"
 ROLE = "security-officer"

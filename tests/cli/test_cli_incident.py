@@ -9,16 +9,16 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.app.library import find_document
-from drengine.app.plans.incident import check_incident, rto_overrun_ms
-from drengine.app.plans.make_plan import check_about
 from drengine.cli.runs.write_plan import ask_incident_time
-from drengine.errors import InputError
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.incident import SEALED
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.runbook import RunClass
-from drengine.model.times import utc_ms, utc_seconds
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.errors import InputError
+from drengine.common.times import utc_ms, utc_seconds
+from drengine.engine.state.notes import SEALED
+from drengine.host.runbooks.library import find_document
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.plans.incident_time import check_incident, rto_overrun_ms
+from drengine.runs.plans.make_plan import check_about
 
 NOW = "2026-11-22T10:00:00.000Z"
 MINUTE = 60_000
@@ -177,7 +177,7 @@ def test_times_are_refused_that_cannot_follow_each_other(story, command, late, o
 
 
 def test_a_run_that_is_driven_takes_the_time_from_its_inbox(story, command, monkeypatch):
-    monkeypatch.setattr("drengine.app.decisions.note._TRIES", 1)
+    monkeypatch.setattr("drengine.runs.decisions.note._TRIES", 1)
     begun = story(inputs=UNNAMED).plans()
     lease = begun.store.acquire(begun.run, "the engine")
     assert command("incident-time", begun.run, "2026-12-01T03:00Z").code == 0

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.plans.inputs_file import read_inputs
-from drengine.app.plans.make_plan import load_runbook
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 from drengine.fleet.check_campaign import with_absolute_paths
 from drengine.fleet.schedule import read_campaign
+from drengine.runs.plans.inputs_file import read_inputs
+from drengine.runs.plans.make_plan import load_runbook
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import json
 
 from click.testing import CliRunner
 
-from drengine.app.evidence import inventory
 from drengine.cli.main import cli
+from drengine.protect.readiness import take_inventory
 
 
 def test_a_principal_of_no_known_resource_is_among_the_notes(tmp_path, monkeypatch):
@@ -16,7 +16,7 @@ def test_a_principal_of_no_known_resource_is_among_the_notes(tmp_path, monkeypat
     async def taken(*_):
         return {**{name: [] for name in lists}, "gaps": ["principal p may use every key"]}, []
 
-    monkeypatch.setattr(inventory, "_read_from_azure", taken)
+    monkeypatch.setattr(take_inventory, "_read_from_azure", taken)
     words = ["inventory", "--hsm", "prod", "--out", str(tmp_path / "inventory.json"), "-o", "json"]
     result = CliRunner().invoke(cli, words)
     assert json.loads(result.stdout)["notes"] == ["principal p may use every key"]

@@ -16,17 +16,17 @@ from support.kit_changes import revoke, runbook, sign_as_released, store
 from support.kits import Site, first_content, private_key, with_person
 from unit.ceremony.conftest import load_writer
 
-from drengine.app.kit.config_file import load_config
-from drengine.app.kit.identity import read_identity
-from drengine.app.kit.lock import read_lock, write_lock
-from drengine.app.kit.people import pending_join_requests
-from drengine.app.kit.roles import gates_of, unfilled_roles
-from drengine.app.kit.storage import Folder
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
-from drengine.errors import KitRefused, KitUnavailable
-from drengine.trust.keys import save_key
-from drengine.trust.register import read_trust
+from drengine.common.errors import KitRefused, KitUnavailable
+from drengine.engine.trust.keys import save_key
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.kit.config_file import load_config
+from drengine.kit.identity import read_identity
+from drengine.kit.lock import read_lock, write_lock
+from drengine.kit.manage_people import pending_join_requests
+from drengine.kit.roles import gates_of, unfilled_roles
+from drengine.kit.storage import Folder
 
 pytestmark = pytest.mark.slow
 

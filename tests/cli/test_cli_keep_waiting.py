@@ -11,14 +11,14 @@ import pytest
 from support import launcher
 from support.ceremony_people import AtTerminal
 from support.kit_requests import FAILED, RUN, request
+from support.kits import Site, first_content, private_key, public_key, signer, with_person
 
-from drengine.app.decisions.offline import read_signed
-from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.messages import queue_call
-from drengine.kit.call import GateCall, KitCall, sign_unverified_call
-from drengine.kit.people import JoinRequest, remove
-from drengine.trust.keys import save_key
-from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
+from drengine.engine.trust.keys import save_key
+from drengine.kit.format.call import GateCall, KitCall, sign_unverified_call
+from drengine.kit.format.members import JoinRequest, remove
+from drengine.kit.identity import Identity, save_identity
+from drengine.kit.messages import queue_call
+from drengine.runs.decisions.offline import read_signed
 
 PASS, OTHER_RUN = "correct horse battery", "r-000000000002"
 QUESTION, WAITING = r"Approve as commander\? .*\] ", "Waiting for the next request"
@@ -26,8 +26,8 @@ QUESTION, WAITING = r"Approve as commander\? .*\] ", "Waiting for the next reque
 MAIN = """
 import pathlib, runpy, signal
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
-from drengine import clock
-from drengine.app.decisions import waiting
+from drengine.common import clock
+from drengine.runs.decisions import waiting
 passed_ms = clock._passed_ms
 clock._passed_ms = lambda: passed_ms() + 60_000 * int(pathlib.Path("slept").read_text())
 from drengine.cli.decisions import approve_waiting

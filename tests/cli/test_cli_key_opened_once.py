@@ -4,14 +4,14 @@ import pytest
 from support.key_derivations import record_derivations
 from support.kits import Site, first_content, private_key
 
-from drengine.app.kit.identity import default_key_file, read_identity
-from drengine.app.kit.options import KitOptions
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.runs.kit_access import kit_access
-from drengine.errors import InputFileError
-from drengine.keyfiles import encryption
-from drengine.trust import keys
-from drengine.trust.keys import WrongPassphrase, load_key, public_pem, save_key
+from drengine.common.errors import InputFileError
+from drengine.common.keyfiles import encryption
+from drengine.engine.trust import keys
+from drengine.engine.trust.keys import WrongPassphrase, load_key, public_pem, save_key
+from drengine.kit.identity import default_key_file, read_identity
+from drengine.kit.options import KitOptions
 
 PASSPHRASE = "five words nobody would guess"
 REFERENCE = "env:PASSPHRASE"

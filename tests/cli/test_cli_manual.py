@@ -10,7 +10,7 @@ import pytest
 from hatchling.builders.wheel import WheelBuilder
 
 from drengine.cli.runbooks.manual import find_page, glossary
-from drengine.installation import manual_pages
+from drengine.common.installation import manual_pages
 
 ROOT = Path(__file__).resolve().parents[2]
 RELEASED_PAGES = (

@@ -11,21 +11,21 @@ import pytest
 from support import kits
 from support.unverified_sender import current_call, identity, it, send, sender
 
-from drengine.app.ceremony.mailbox import Mailbox
-from drengine.app.kit import people
-from drengine.app.kit.identity import save_identity
-from drengine.app.kit.run_link import CALL_FILE, exchange_folder
-from drengine.app.runs import calls
-from drengine.app.runs.with_kit import operator_signer
-from drengine.app.status import command_prefix
-from drengine.app.status.waits import APPROVE, CEREMONY
 from drengine.cli import output
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.kit import people as people_cli
-from drengine.errors import UsageError
-from drengine.kit.call import CeremonyCall, GateCall, KitCall
-from drengine.kit.people import admit, change_roles
-from drengine.shell import next_command
+from drengine.common.errors import UsageError
+from drengine.common.shell import next_command
+from drengine.kit import manage_people
+from drengine.kit.format.call import CeremonyCall, GateCall, KitCall
+from drengine.kit.format.members import admit, change_roles
+from drengine.kit.identity import save_identity
+from drengine.kit.run_link import CALL_FILE, exchange_folder
+from drengine.runs.custodians.mailbox import Mailbox
+from drengine.runs.drive import calls
+from drengine.runs.drive.with_kit import operator_signer
+from drengine.runs.status import command_prefix
+from drengine.runs.status.waits import APPROVE, CEREMONY
 
 __all__ = ["it"]  # a fixture
 
@@ -123,17 +123,19 @@ def test_each_needed_person_is_named_once_and_those_without_a_contact_share_a_li
     [(1, "so too few are enrolled"), (2, "no spare if one can't be reached"), (3, "are enough")],
 )
 def test_advice_says_whether_a_custodian_is_spare(monkeypatch, enrolled, ending):
-    monkeypatch.setattr(people.changes, "share_holders", lambda *_: [None] * enrolled)
+    monkeypatch.setattr(manage_people.changes, "share_holders", lambda *_: [None] * enrolled)
     content = kits.first_content(domain={"custodians": [None] * 4, "required": 2})
-    (line,) = (line for line in people.safety_advice(content) if "custodians are" in line)
+    (line,) = (line for line in manage_people.safety_advice(content) if "custodians are" in line)
     assert line.endswith(ending)
 
 
 def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypatch, capsys):
     members = [
-        people.KitMember("ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"),
-        people.KitMember("ben", custodian=True),
-        people.KitMember("ines"),
+        manage_people.KitMember(
+            "ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"
+        ),
+        manage_people.KitMember("ben", custodian=True),
+        manage_people.KitMember("ines"),
     ]
     monkeypatch.setattr(questions, "list_members", lambda _: members)
     monkeypatch.setattr(questions, "read_expected_domain", lambda path, _: path.name.encode())
@@ -175,8 +177,8 @@ def test_an_owner_is_offered_the_role_operator_only_for_whoever_has_started_an_i
     it, monkeypatch, capsys
 ):
     start_incident(it)
-    (request,) = people.pending_join_requests(it.adas)
-    wishes = people.PeopleChanges(0)
+    (request,) = manage_people.pending_join_requests(it.adas)
+    wishes = manage_people.PeopleChanges(0)
     for name in ("dora", "eve"):
         joined = replace(request, name=name, key=identity(name).key, roles=())  # as `join` asks
         monkeypatch.setattr(sys, "stdin", Screen(f"{joined.code}\n\n"))
@@ -189,13 +191,13 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
     it, monkeypatch
 ):
     start_incident(it)
-    (request,) = people.pending_join_requests(it.adas)
-    monkeypatch.setattr(people, "unsigned_incidents", lambda _: [(it.run, "", "")])
-    monkeypatch.setattr(people, "confirmed_calls", people.unverified_calls)
+    (request,) = manage_people.pending_join_requests(it.adas)
+    monkeypatch.setattr(manage_people, "unsigned_incidents", lambda _: [(it.run, "", "")])
+    monkeypatch.setattr(manage_people, "confirmed_calls", manage_people.unverified_calls)
     admitted = admit(it.adas.content.people, request, 0)
     with_role = change_roles(admitted, "dora", 0, add=["operator"])
     names = [
-        people.starters_without_role(_with_people(it.adas, known, monkeypatch))
+        manage_people.starters_without_role(_with_people(it.adas, known, monkeypatch))
         for known in (admitted, with_role)
     ]
     assert names == [["dora"], []]
@@ -207,7 +209,7 @@ def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_withou
 
 def test_a_person_without_the_role_operator_gets_the_owner_s_exact_command(it, monkeypatch):
     start_incident(it)
-    (request,) = people.pending_join_requests(it.adas)
+    (request,) = manage_people.pending_join_requests(it.adas)
     save_identity(it.kit.home, identity("dora"))
     kit = _with_people(it.kit, admit(it.kit.content.people, request, 0), monkeypatch)
     with pytest.raises(UsageError, match="dora is not an operator") as refused:
@@ -223,9 +225,9 @@ def _with_people(kit, known, monkeypatch):
 
 def test_the_code_of_another_waiting_person_is_named_and_admits_nobody(it, monkeypatch, capsys):
     start_incident(it)
-    (request,) = people.pending_join_requests(it.adas)
+    (request,) = manage_people.pending_join_requests(it.adas)
     dora, eve = (replace(request, name=name, key=identity(name).key) for name in ("dora", "eve"))
-    wishes = people.PeopleChanges(0)
+    wishes = manage_people.PeopleChanges(0)
     monkeypatch.setattr(sys, "stdin", Screen(f"{eve.code}\n\n"))
     people_cli._ask_to_admit(it.adas, wishes, "dora", [dora, eve], ["operator"])
     assert wishes.admit == []

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.decisions import note
-from drengine.app.home import Home
-from drengine.app.status.view import RunFollower
 from drengine.cli.progress import Lines
-from drengine.engine.cancel import cancel
-from drengine.model.canonical import sha256_hex
-from drengine.model.incident import SEALED
-from drengine.model.records import RecordType as R
+from drengine.common.canonical_json import sha256_hex
+from drengine.driver.cancel import cancel
+from drengine.engine.state.notes import SEALED
+from drengine.engine.state.records import RecordType as R
+from drengine.host.home import Home
+from drengine.runs.decisions import note
+from drengine.runs.status.view import RunFollower
 
 ENDS = {
     "begun": (),

@@ -19,28 +19,29 @@ from aiosmtpd.smtp import AuthResult
 from support.notices import NoticesTo
 from support.webhook import SECRET, Hook
 
-from drengine.app.home import Home
-from drengine.app.notify import notifier as notifier_module
-from drengine.app.notify import outbox, send
-from drengine.app.notify.addresses import read_addresses, store_addresses
-from drengine.app.notify.message import news_of
-from drengine.app.notify.notifier import notify_in_background
-from drengine.app.reporter import SILENT
-from drengine.app.runs import drive
-from drengine.app.runs.copy_journals import copying
-from drengine.app.secrets import SecretResolver
-from drengine.app.status import brief
-from drengine.app.status.result import RunResult
-from drengine.app.status.unreached import unreached_notifications
-from drengine.app.status.view import read_run
-from drengine.errors import InputError, StoreFailed
-from drengine.journal.copies import JournalCopy
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import InputError, StoreFailed
+from drengine.engine.journal.copies import JournalCopy
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.engine.state.run import WORK_LEFT
+from drengine.host.home import Home
+from drengine.host.notifications import send
+from drengine.host.notifications.addresses import read_addresses, store_addresses
+from drengine.host.reporter import SILENT
+from drengine.host.secrets import SecretResolver
 from drengine.lab.tls import TrustAnchor
-from drengine.model.canonical import canonical
-from drengine.model.plan import Plan
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
-from drengine.model.run import WORK_LEFT
+from drengine.runbook.types.plan import Plan
+from drengine.runs.drive import drive
+from drengine.runs.drive.copy_journals import copying
+from drengine.runs.notify import notifier as notifier_module
+from drengine.runs.notify import outbox
+from drengine.runs.notify.message import news_of
+from drengine.runs.notify.notifier import notify_in_background
+from drengine.runs.status import brief
+from drengine.runs.status.result import RunResult
+from drengine.runs.status.undelivered import unreached_notifications
+from drengine.runs.status.view import read_run
 
 MESSAGE = {"title": "DRILL r-1: x", "text": "Who: Jürgen …\n", "event": {"id": "a" * 32}}
 BEGUN = (R.STEP_BEGUN, {"step": "declare", "generation": 0, "attempt": 1})

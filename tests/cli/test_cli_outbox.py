@@ -11,18 +11,19 @@ import psycopg
 import pytest
 from support.webhook import SECRET, Hook
 
-from drengine.app.home import Home
-from drengine.app.notify import outbox, send
-from drengine.app.notify.addresses import recipient_keys, store_addresses
-from drengine.app.notify.message import news_of
-from drengine.app.notify.notifier import notify_of_end
-from drengine.app.reporter import SILENT
-from drengine.app.status.unreached import unreached_notifications
-from drengine.app.status.view import read_run
-from drengine.errors import StoreFailed
-from drengine.journal.postgres import PostgresStore
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
+from drengine.common.errors import StoreFailed
+from drengine.engine.journal.postgres import PostgresStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.host.home import Home
+from drengine.host.notifications import send
+from drengine.host.notifications.addresses import recipient_keys, store_addresses
+from drengine.host.reporter import SILENT
+from drengine.runs.notify import outbox
+from drengine.runs.notify.message import news_of
+from drengine.runs.notify.notifier import notify_of_end
+from drengine.runs.status.undelivered import unreached_notifications
+from drengine.runs.status.view import read_run
 
 
 @pytest.fixture

@@ -10,13 +10,13 @@ import shlex
 import pytest
 from support.sent_records import of, unknown
 
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
 from drengine.cli.decisions.override import ask_for_outcomes
-from drengine.model.canonical import sha256_hex
-from drengine.model.records import RecordType as R
-from drengine.model.run import REJECTED
-from drengine.system import try_lock
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.system import try_lock
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import REJECTED
+from drengine.host.home import Home
+from drengine.runs.status.view import read_run
 
 RUN = "r-0123456789ab"
 REASON = ("--reason", "seen")

@@ -10,15 +10,15 @@ from contextlib import closing
 import pytest
 from campaigns.simulation.scene import restore_blob
 
-from drengine.app.decisions.request import _combine_options
-from drengine.app.status.notices import in_flight_lines
-from drengine.app.status.view import read_run
 from drengine.cli import output
 from drengine.cli.decisions import approve
 from drengine.cli.runs import write_plan
-from drengine.model.findings import block
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.common.ids import RunId
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.findings import block
+from drengine.runs.decisions.request import _combine_options
+from drengine.runs.status.notices import in_flight_lines
+from drengine.runs.status.view import read_run
 
 RUN = "r-0123456789ab"
 DELIVERY = {

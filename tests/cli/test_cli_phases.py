@@ -11,23 +11,23 @@ from rich.console import Console
 from rich.file_proxy import FileProxy
 from support.gated_run import Person
 
-from drengine.app.kit import run_view
-from drengine.app.kit.run_link import KitLink, exchange_folder, link_to_kit
-from drengine.app.library import catalogue
-from drengine.app.runs.drive import DriveResult
-from drengine.app.status.board import phases_of
-from drengine.app.status.needed import operator_commands
-from drengine.app.status.view import RunFollower, read_run
-from drengine.ceremony.documents.spoken import exchange_words
+from drengine.ceremony.documents.spoken_code import exchange_words
 from drengine.cli.output import remove_style, say, wrap_line
 from drengine.cli.progress import PhaseLines, RunLines
 from drengine.cli.runs.foreground import show_result
 from drengine.cli.screen import screen
 from drengine.engine.core.commands import StopReason
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
-from drengine.runbook.loader import check
+from drengine.engine.state.records import RecordType as R
+from drengine.host.runbooks.library import catalogue
+from drengine.kit.run_link import KitLink, exchange_folder, link_to_kit
+from drengine.runbook.loading.loader import check
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.status import kit_view
+from drengine.runs.status.board import phases_of
+from drengine.runs.status.view import RunFollower, read_run
+from drengine.runs.status.wait_lines import operator_commands
 
 TEXT = """
 apiVersion: drengine/v1
@@ -65,7 +65,7 @@ def with_kit(run):
 
 
 def view_of(told):
-    return run_view.with_kit(told.store, read_run(told.store, told.run))
+    return kit_view.with_kit(told.store, read_run(told.store, told.run))
 
 
 def test_a_step_without_a_phase_is_in_that_of_the_previous_step(with_kit, command):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from drengine.app.library import catalogue
-from drengine.app.plans.make_plan import Planned
 from drengine.cli.runs.write_plan import plan_warnings
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.runbook import RunClass
-from drengine.runbook.loader import load_planned
+from drengine.host.runbooks.library import catalogue
+from drengine.runbook.loading.loader import load_planned
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.plans.make_plan import Planned
 
 TEXT = """
 apiVersion: drengine/v1

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.runs import drive
-from drengine.app.status import command_prefix
 from drengine.cli import output
 from drengine.cli.main import COMMANDS
-from drengine.drills.rehearsal import exec_prefix
-from drengine.errors import LabMismatch
-from drengine.model.tasks import ManualTask
-from drengine.shell import STATEFUL_COMMANDS
+from drengine.common.errors import LabMismatch
+from drengine.common.shell import STATEFUL_COMMANDS
+from drengine.drills.suggest_commands import exec_prefix
+from drengine.engine.state.tasks import ManualTask
+from drengine.runs.drive import drive
+from drengine.runs.status import command_prefix
 
 EXEC = "drengine lab exec --home '/a lab' --"
 

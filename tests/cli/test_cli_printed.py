@@ -18,13 +18,13 @@ from drengine.cli.ceremony.combine import session_result_text
 from drengine.cli.lab.drill_screen import DrillScreen
 from drengine.cli.main import COMMANDS, cli
 from drengine.cli.runs.write_plan import next_command as after_plan
+from drengine.common.canonical_json import digest
+from drengine.common.ids import RunId
+from drengine.common.shell import command as command_line
 from drengine.drills.drill import DrillResult
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.canonical import digest
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
-from drengine.shell import command as command_line
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.runbook import RunClass
 
 RUN = "r-0123456789ab"
 EXCHANGE = "T" * 43

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from drengine.app.status.board import BoardRow, board
-from drengine.app.status.next_commands import next_commands
-from drengine.app.status.planned import poll_limits
-from drengine.app.status.view import RunFollower, read_run
 from drengine.cli.progress import Lines
 from drengine.cli.screen import fold_rows
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunStatus
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunStatus
+from drengine.runs.history.planned_steps import poll_limits
+from drengine.runs.status.board import BoardRow, board
+from drengine.runs.status.next_commands import next_commands
+from drengine.runs.status.view import RunFollower, read_run
 
 STEP = {"step": "create-hsm"}
 BEGUN = (

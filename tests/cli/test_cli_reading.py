@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 from support import launcher
 
-from drengine.errors import JournalError
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.common.errors import JournalError
+from drengine.common.ids import RunId
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
 
 RUN = RunId("r-0123456789ab")
 PACKAGE = str(Path(__file__).resolve().parents[2])

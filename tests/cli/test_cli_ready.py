@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 FULL = {
     "rule": "backup",

@@ -11,17 +11,17 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
-from drengine.app.home import Home
-from drengine.app.plans.choose_inventory import with_previous_inventory
-from drengine.app.plans.make_plan import load_runbook
-from drengine.app.status.recoveries import replaced_warning
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import canonical
-from drengine.model.keep_known import KEPT_RESOURCES
-from drengine.model.lineage import PREDECESSOR_TAG
-from drengine.model.protected import PROTECTED, Protected, protected_in
-from drengine.model.records import RecordType as R
-from drengine.model.run import NEW_INVENTORY
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import canonical
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import NEW_INVENTORY
+from drengine.estate.complete_inventory import KEPT_RESOURCES
+from drengine.estate.differences.check_snapshot import PROTECTED, Protected, protected_in
+from drengine.estate.hsm.lineage import PREDECESSOR_TAG
+from drengine.host.home import Home
+from drengine.runs.history.recoveries import replaced_warning
+from drengine.runs.plans.choose_inventory import with_previous_inventory
+from drengine.runs.plans.make_plan import load_runbook
 
 SUFFIX = "managedhsm.azure.net"
 GROUP = "/subscriptions/s/resourceGroups/g/providers"

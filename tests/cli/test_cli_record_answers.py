@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from drengine.app.home import Home
-from drengine.app.record_answers import FORMAT, recording
 from drengine.azure.request_log import Flight
 from drengine.cli.terminal import Terminal
+from drengine.host.home import Home
+from drengine.host.record_answers import FORMAT, recording
 
 HSM = "https://contoso-hsm.managedhsm.azure.net"
 GROUP = "https://management.azure.com/subscriptions/s/resourceGroups/g/providers"

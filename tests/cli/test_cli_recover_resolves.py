@@ -6,13 +6,13 @@ import pytest
 from support.kit_requests import Keyboard
 from support.sent_records import unknown
 
-from drengine.app.home import Home
-from drengine.app.runs.drive import DriveResult
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
-from drengine.app.status.view import read_run
 from drengine.cli.recover import operator
 from drengine.engine.core.commands import StopReason
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.drive.options import Outputs, Start
+from drengine.runs.status.view import read_run
 
 
 @pytest.mark.parametrize(

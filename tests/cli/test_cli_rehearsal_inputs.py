@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.app.home import Home
-from drengine.app.status import command_prefix
-from drengine.drills import rehearsal
-from drengine.errors import UsageError
-from drengine.model.run import RunStatus
+from drengine.common.errors import UsageError
+from drengine.drills import suggest_commands
+from drengine.engine.state.run import RunStatus
+from drengine.host.home import Home
 from drengine.runbook.yaml import parse_yaml
+from drengine.runs.status import command_prefix
 
 STATUS = {
     "source_hsm": {"name": "a--hsm", "location": "westeurope", "state": "there"},
@@ -30,7 +30,8 @@ def next_words(monkeypatch, tmp_path):
     monkeypatch.setattr(command_prefix, "program", lambda: ["drengine"])
     monkeypatch.setenv("DRENGINE_LAB", str(tmp_path))
     return lambda status: [
-        text.split(" -")[0] for text in rehearsal.next_commands(Home(tmp_path), tmp_path, status)
+        text.split(" -")[0]
+        for text in suggest_commands.next_commands(Home(tmp_path), tmp_path, status)
     ]
 
 
@@ -39,20 +40,20 @@ def test_a_lab_that_skips_waits_suggests_the_guided_recovery(tmp_path):
         "clock": {"now_ms": 0, "skips_waits": True},
         "security_domain": {"file": "/keys/sd.json"},
     }
-    rehearsal.write_inputs(tmp_path, status)
-    (suggestion,) = rehearsal.next_commands(Home(tmp_path), tmp_path, status)
+    suggest_commands.write_inputs(tmp_path, status)
+    (suggestion,) = suggest_commands.next_commands(Home(tmp_path), tmp_path, status)
     assert suggestion.split()[-3:] == ["recover", "--files", "/keys"]
 
 
 def test_what_was_in_a_lost_region_is_recovered_in_another_one(next_words, tmp_path):
     assert next_words(STATUS) == ["drengine lab exec", "drengine lab disaster"]
-    rehearsal.write_inputs(tmp_path, STATUS, "westeurope")
+    suggest_commands.write_inputs(tmp_path, STATUS, "westeurope")
     found = parse_yaml((tmp_path / "inputs.yaml").read_bytes(), "inputs").value
     assert (found["region"], found["location"]) == ("westeurope", "uksouth")
     assert "inventory" not in found, "none was taken"
-    (plan,) = rehearsal.next_commands(Home(tmp_path), tmp_path, STATUS)
+    (plan,) = suggest_commands.next_commands(Home(tmp_path), tmp_path, STATUS)
     assert plan.startswith("drengine lab exec -- drengine plan mhsm-region-failover --class drill")
-    rehearsal.forget_inputs(tmp_path)
+    suggest_commands.forget_inputs(tmp_path)
     assert next_words(STATUS)[-1] == "drengine lab disaster"
 
 
@@ -67,24 +68,24 @@ def test_an_hsm_that_is_only_deleted_is_brought_back(monkeypatch, tmp_path):
     deleted = {**STATUS, "source_hsm": {**STATUS["source_hsm"], "state": "deleted"}}
     monkeypatch.setattr(command_prefix, "program", lambda: ["drengine"])
     (tmp_path / "inventory.json").touch()
-    (plan,) = rehearsal.next_commands(Home(tmp_path), tmp_path, deleted)
+    (plan,) = suggest_commands.next_commands(Home(tmp_path), tmp_path, deleted)
     assert "drengine plan mhsm-recover-deleted --class drill --input hsm=a--hsm" in plan
     assert plan.endswith(f"--input inventory={tmp_path}/inventory.json")
     for runs, words in (["finished", "rolled back"], "plan"), (["finished", "waiting"], "status"):
         monkeypatch.setattr(
-            rehearsal, "_run_statuses", lambda *_, runs=runs: [*map(RunStatus, runs)]
+            suggest_commands, "_run_statuses", lambda *_, runs=runs: [*map(RunStatus, runs)]
         )
-        (next_,) = rehearsal.next_commands(Home(tmp_path), tmp_path, deleted)
+        (next_,) = suggest_commands.next_commands(Home(tmp_path), tmp_path, deleted)
         assert next_.startswith(f"drengine lab exec --home {tmp_path} -- drengine {words}")
 
 
 def test_a_program_outside_the_path_is_named_for_the_shell_and_for_the_lab(monkeypatch, tmp_path):
     monkeypatch.setattr(command_prefix, "program", lambda: [".venv/bin/drengine"])
     monkeypatch.setenv("DRENGINE_LAB", str(tmp_path))
-    take, _ = rehearsal.next_commands(Home(tmp_path), tmp_path, STATUS)
+    take, _ = suggest_commands.next_commands(Home(tmp_path), tmp_path, STATUS)
     assert take.startswith(".venv/bin/drengine lab exec -- .venv/bin/drengine inventory --hsm")
-    rehearsal.write_inputs(tmp_path, STATUS)
-    (plan,) = rehearsal.next_commands(Home(tmp_path), tmp_path, STATUS)
+    suggest_commands.write_inputs(tmp_path, STATUS)
+    (plan,) = suggest_commands.next_commands(Home(tmp_path), tmp_path, STATUS)
     assert plan.startswith(".venv/bin/drengine lab exec -- .venv/bin/drengine plan mhsm-full")
 
 
@@ -92,7 +93,7 @@ def test_the_commands_that_protect_work_from_another_folder(monkeypatch, tmp_pat
     monkeypatch.setattr(command_prefix, "program", lambda: ["bin/drengine"])
     monkeypatch.chdir(tmp_path)
     own = {"storage": {"kit_container": ""}, "security_domain": {"file": "sd", "keys": ["k"]}}
-    words = " ".join(rehearsal.protect_lines(tmp_path, own)).split()
+    words = " ".join(suggest_commands.protect_lines(tmp_path, own)).split()
     assert {word for word in words if word.endswith("drengine")} == {f"{tmp_path}/bin/drengine"}
 
 
@@ -100,11 +101,14 @@ def test_with_a_kit_a_loss_leads_to_recover(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "drengine.yaml").touch()
     deleted = {**STATUS, "source_hsm": {**STATUS["source_hsm"], "state": "deleted"}}
-    assert rehearsal.next_commands(Home(tmp_path), tmp_path, deleted)[0].split()[-1] == "recover"
+    assert (
+        suggest_commands.next_commands(Home(tmp_path), tmp_path, deleted)[0].split()[-1]
+        == "recover"
+    )
 
 
 def test_a_person_has_a_home_inside_the_lab_and_commands_that_lead_back_to_it(tmp_path):
-    assert rehearsal.home_of(tmp_path, " Ines") == tmp_path / "people" / "ines"
-    assert rehearsal.exec_prefix(tmp_path, "ines").endswith(" --person ines --")
+    assert suggest_commands.home_of(tmp_path, " Ines") == tmp_path / "people" / "ines"
+    assert suggest_commands.exec_prefix(tmp_path, "ines").endswith(" --person ines --")
     with pytest.raises(UsageError):
-        rehearsal.home_of(tmp_path, "../ines")
+        suggest_commands.home_of(tmp_path, "../ines")

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 from support.memory_store import MemoryStore
 
+from drengine.engine.trust.keys import save_key
 from drengine.evidence.bundle.seal import SealRequest, seal
-from drengine.trust.keys import save_key
 
 HERE = Path(__file__).parents[1] / "unit/evidence"
 PASSPHRASE = "a passphrase for tests only"

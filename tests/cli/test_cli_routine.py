@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.app.check import estate_status
-from drengine.app.library import Library, catalogue, shipped_runbook_names
-from drengine.app.plans.routine import check_class
 from drengine.cli.runs import arguments
-from drengine.errors import InputError
-from drengine.model.runbook import RunClass
+from drengine.common.errors import InputError
+from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names
+from drengine.protect.check import estate_status
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.plans.routine import check_class
 
 INCIDENT, CHECK = "r-aaaaaaaaaaaa", "r-bbbbbbbbbbbb"
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import Library, catalogue, shipped_runbook_names
-from drengine.app.runbooks.show import description_of, outline
-from drengine.runbook.in_words import condition_in_words
+from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names
+from drengine.host.runbooks.show import description_of, outline
+from drengine.runbook.expressions.in_words import condition_in_words
 
 ROOT = Path(__file__).resolve().parents[2]
 GATE = {"id": "agree", "gate": {"roles": ["cto", "dns-lead"], "approvals": 2, "ask": "Go?"}}

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import shipped_runbook_names
-from drengine.trust.keys import make_key, public_pem
+from drengine.engine.trust.keys import make_key, public_pem
+from drengine.host.runbooks.library import shipped_runbook_names
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = re.compile(r"\]\(\.\./runbooks/([\w-]+)\.md\)")

@@ -7,8 +7,8 @@ import io
 import pytest
 from support.sent_records import of, sent, unknown
 
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.common.ids import RunId
+from drengine.engine.state.records import RecordType as R
 
 RUN, OTHER = "r-0123456789ab", "r-aaaaaaaaaaaa"
 OPERATION = {"operation": {"kind": "arm", "url": "https://x"}}

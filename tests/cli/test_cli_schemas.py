@@ -7,7 +7,7 @@ from jsonschema import Draft202012Validator
 from support.schemas import conforming, validator
 
 from drengine.cli.schema import NAMES
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 RUN, STEP = "r-0123456789ab", {"step": "create-hsm"}
 ERROR = {**STEP, "error": {"message": "no quota"}}

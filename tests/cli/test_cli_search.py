@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.cli.output import show_error
-from drengine.errors import InputError, UnknownOutcome, UsageError
+from drengine.common.errors import InputError, UnknownOutcome, UsageError
 
 
 @pytest.mark.parametrize(

@@ -12,17 +12,17 @@ from campaigns.simulation.scene import restore_blob
 from support.gated_run import NOW, Person, Place
 
 from drengine.actions.registry import CATALOGUE
-from drengine.app.decisions.submit import why_ignored
-from drengine.app.home import Home
-from drengine.app.status.view import RunView
+from drengine.common.canonical_json import sha256_hex
+from drengine.driver.inbox import record_signals
 from drengine.engine.core.fold import preview
-from drengine.engine.inbox import record_signals
-from drengine.model.canonical import sha256_hex
-from drengine.model.plan import PlanPart
-from drengine.model.records import Draft, Signal
-from drengine.model.records import RecordType as R
-from drengine.model.run import GateState, RunState, RunStatus, StepState, StepStatus
-from drengine.runbook.loader import load_runbook
+from drengine.engine.state.records import Draft, Signal
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import GateState, RunState, RunStatus, StepState, StepStatus
+from drengine.host.home import Home
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.plan import PlanPart
+from drengine.runs.decisions.submit import why_ignored
+from drengine.runs.status.view import RunView
 
 EXCHANGE = "AB" * 21 + "A"
 RUNBOOK = f"""\

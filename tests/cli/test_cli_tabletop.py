@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 
 @pytest.fixture

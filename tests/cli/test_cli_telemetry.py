@@ -14,13 +14,13 @@ import requests
 from support.notices import NoticesTo
 from support.otlp_collector import SILENT, collecting
 
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
-from drengine.app.telemetry import export, settings
-from drengine.app.telemetry.sending import sending_telemetry
-from drengine.app.telemetry.settings import variables_for_lab, why_not_sent
 from drengine.cli import main
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
+from drengine.host.home import Home
+from drengine.runs.status.view import read_run
+from drengine.runs.telemetry import export, settings
+from drengine.runs.telemetry.sending import sending_telemetry
+from drengine.runs.telemetry.settings import variables_for_lab, why_not_sent
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
 STEP = {"step": "create-hsm"}
@@ -295,7 +295,7 @@ def test_without_the_extra_one_line_says_how_to_get_it(story):
 @pytest.mark.usefixtures("collector")
 def test_without_an_endpoint_nothing_of_the_library_is_loaded(story, monkeypatch):
     monkeypatch.delenv(ENDPOINT)
-    assert cancelled_elsewhere(story(), "import drengine.app.runs.drive") == ([], False)
+    assert cancelled_elsewhere(story(), "import drengine.runs.drive.drive") == ([], False)
 
 
 def test_a_disabled_library_sends_and_says_nothing(story, collector, monkeypatch):

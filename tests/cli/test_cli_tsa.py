@@ -13,9 +13,9 @@ import pytest
 from support.memory_store import MemoryStore
 from support.stamp_authority import Authority, authority, serve
 
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.timestamps import stamp_bundle
-from drengine.trust.register import read_trust
 
 __all__ = ["authority", "serve"]  # fixtures
 

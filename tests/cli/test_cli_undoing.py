@@ -7,16 +7,16 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.app.runs.drive import DriveResult
-from drengine.app.status.notices import in_flight_lines, undone_lines
-from drengine.app.status.view import read_run
 from drengine.cli.runs.foreground import result_json
+from drengine.common.ids import RunId
+from drengine.engine.state.records import RecordType as R
+from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.evidence.facts import collect
+from drengine.evidence.facts.types import ObjectiveFacts
 from drengine.evidence.report import outcome
-from drengine.model.facts import ObjectiveFacts
-from drengine.model.ids import RunId
-from drengine.model.outcome import Reached, Verdict
-from drengine.model.records import RecordType as R
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.status.notices import in_flight_lines, undone_lines
+from drengine.runs.status.view import read_run
 
 RUN = "r-0123456789ab"
 HOUR = 3_600_000

@@ -7,17 +7,17 @@ import os
 
 import pytest
 
-from drengine.app.decisions.override import read_evidence
-from drengine.app.home import Home
-from drengine.app.runbooks.validate import validate
-from drengine.errors import DrError, RunbookError
+from drengine.common.errors import DrError, RunbookError
+from drengine.common.files import read_file
+from drengine.common.text import BACKSLASH_HINT, plain_blanks, strip_quotes
 from drengine.evidence.bundle.hsm_signature import prepare_hsm_signature
 from drengine.evidence.bundle.layout import MANIFEST
-from drengine.files import read_file
+from drengine.host.home import Home
+from drengine.host.runbooks.validate import validate
 from drengine.lab import estatefile
-from drengine.runbook.check_whole import USE_FEWER
+from drengine.runbook.loading.check_whole import USE_FEWER
 from drengine.runbook.yaml import parse_yaml
-from drengine.text import BACKSLASH_HINT, plain_blanks, strip_quotes
+from drengine.runs.decisions.override import read_evidence
 
 HEAD = "apiVersion: drengine/v1\nkind: Runbook\nname: r{}\ntitle: T\ndescription: D\nsteps:\n"
 NOTE = "- {id: a, title: A, delivery: {kind: note, ask: it}}\n"

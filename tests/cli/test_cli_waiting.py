@@ -10,21 +10,21 @@ from pathlib import Path
 
 import pytest
 from support.kit_requests import FAILED, RUN, SHA, Keyboard, request
+from support.kits import Site, first_content, private_key, public_key, signer, with_person
 
-from drengine.app.decisions import waiting
-from drengine.app.decisions.offline import read_signed
-from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.journals import CopyHead
-from drengine.app.kit.messages import queue_call
-from drengine.ceremony.documents.spoken import blob_words
+from drengine.ceremony.documents.spoken_code import blob_words
 from drengine.cli.kit.person import TerminalPerson
-from drengine.errors import GuardError, KitUnavailable
-from drengine.kit.call import GateCall, KitCall
-from drengine.kit.people import JoinRequest, admit, remove
-from drengine.kit.records import sign_record
-from drengine.trust.check_approval import signer_in
-from drengine.trust.keys import public_text
-from tests.support.kits import Site, first_content, private_key, public_key, signer, with_person
+from drengine.common.errors import GuardError, KitUnavailable
+from drengine.engine.trust.check_approval import signer_in
+from drengine.engine.trust.keys import public_text
+from drengine.kit.format.call import GateCall, KitCall
+from drengine.kit.format.members import JoinRequest, admit, remove
+from drengine.kit.format.records import sign_record
+from drengine.kit.identity import Identity, save_identity
+from drengine.kit.journals import CopyHead
+from drengine.kit.messages import queue_call
+from drengine.runs.decisions import waiting
+from drengine.runs.decisions.offline import read_signed
 
 BLOB = {"restore-blob": {"sha256": SHA, "made": {}}}
 

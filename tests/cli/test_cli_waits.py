@@ -7,16 +7,16 @@ from dataclasses import replace
 import pytest
 from support.gated_run import Person
 
-from drengine.app.notify.message import news_of
-from drengine.app.status.next_commands import next_commands
-from drengine.app.status.view import read_run
-from drengine.app.status.waits import waits_of
-from drengine.model.incident import SEALED
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
-from drengine.model.run import SECOND_PERSON, UNVERIFIED
-from drengine.shell import next_command
-from drengine.trust.register import ApproverRegister
+from drengine.common.shell import next_command
+from drengine.engine.state.notes import SEALED
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.engine.state.run import SECOND_PERSON, UNVERIFIED
+from drengine.engine.trust.trust_folder import ApproverRegister
+from drengine.runs.notify.message import news_of
+from drengine.runs.status.next_commands import next_commands
+from drengine.runs.status.view import read_run
+from drengine.runs.status.waits import waits_of
 
 ROLE = "commander"
 

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from drengine import system
-from drengine.app.kit.storage import Folder
 from drengine.cli import terminal
-from drengine.errors import KitUnavailable, UsageError
-from drengine.system.windows import others_in
+from drengine.common import system
+from drengine.common.errors import KitUnavailable, UsageError
+from drengine.common.system.windows import others_in
+from drengine.kit.storage import Folder
 
 ROOT = Path(__file__).resolve().parents[2]
 ME = "S-1-5-21-1-2-3-1001"
@@ -40,14 +40,14 @@ def as_on_windows(name, scope=None, *rest, **more):
     return module
 
 builtins.__import__ = as_on_windows
-from drengine import system
+from drengine.common import system
 system.IS_WINDOWS, system.user_id = True, lambda: "user"
 from drengine.cli.main import ON_WINDOWS, run
 
 for name, only in ON_WINDOWS.items():
     for words in [[name, one] for one in only] or [[name]]:
         assert run([*words, "--help"]) == 0, words
-for late in "cli.crash cli.decisions.approve_waiting app.keys azure.auth azure.kit_container".split():
+for late in "cli.crash cli.decisions.approve_waiting host.signing_keys azure.auth azure.kit_container".split():
     importlib.import_module(f"drengine.{late}")
 for line in ("explain H04", "ceremony contribute --help", "verify bundle --trust trust"):
     assert run(line.split()) == 0, line

@@ -12,23 +12,23 @@ from typing import Any
 import pytest
 from support.kits import Site, signer
 
-from drengine.app.home import Home
-from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.results import RunOutcome
-from drengine.app.plans.follow_up import (
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import InputError, PlanStale
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.host.home import Home
+from drengine.host.store import find_run
+from drengine.kit.inventories import put_inventory
+from drengine.kit.results import RunOutcome
+from drengine.runbook.types.runbook import RunClass
+from drengine.runbook.types.unsigned_values import MarkKind
+from drengine.runs.plans.follow_up import (
     recoveries_without_inventory,
     refuse_if_superseded,
     with_inputs_of_recovery,
 )
-from drengine.app.plans.from_kit import with_kit
-from drengine.app.plans.make_plan import PlanRequest, load_runbook
-from drengine.app.store import find_run
-from drengine.errors import InputError, PlanStale
-from drengine.model.canonical import sha256_hex
-from drengine.model.marks import MarkKind
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
-from drengine.model.runbook import RunClass
+from drengine.runs.plans.from_kit import with_kit
+from drengine.runs.plans.make_plan import PlanRequest, load_runbook
 
 FIRST, SECOND = "r-0123456789ab", "r-ba9876543210"
 GROUP = "/subscriptions/s/resourceGroups/security"

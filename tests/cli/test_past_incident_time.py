@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from drengine.app.plans.make_plan import load_runbook
-from drengine.app.plans.past_run import past_run
-from drengine.model.plan import Plan
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.plan import Plan
+from drengine.runs.plans.make_plan import load_runbook
+from drengine.runs.plans.past_run import past_run
 
 RUN = "r-0123456789ab"
 STEPS = tuple(step.id for step in load_runbook("mhsm-full-recovery")[0].steps)

@@ -17,16 +17,16 @@ from campaigns.faults.fixtures import launcher, living, quick_stage  # noqa: F40
 from campaigns.faults.people import said_already
 from support.launcher import Command, command
 
-from drengine.app.status.view import RunFollower
+from drengine.common.ids import RunId, run_id_of
 from drengine.drills.drill import DrillDisplay, DrillRequest, _Stage
 from drengine.drills.people import PlayedPeople
 from drengine.drills.processes import Engine
 from drengine.engine.core.fold import fold
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.run import StepStatus
 from drengine.lab import commands
-from drengine.model.ids import RunId, run_id_of
-from drengine.model.run import StepStatus
-from drengine.runbook.plan_file import read_plan
+from drengine.runbook.planning.plan_file import read_plan
+from drengine.runs.status.view import RunFollower
 
 ROOT = Path(__file__).resolve().parents[2]
 LONGEST_SECONDS = 540.0

@@ -13,12 +13,12 @@ import pytest
 from campaigns.faults.host import Host, host_in, wait_for
 from campaigns.faults.people import People
 
-from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, RunStatus, StepStatus, UndoStatus
 from drengine.lab import commands
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, RunStatus, StepStatus, UndoStatus
+from drengine.runs.status.view import RunFollower
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(240)]
 

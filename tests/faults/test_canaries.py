@@ -17,8 +17,8 @@ from campaigns.faults.host import host_in, wait_for
 from campaigns.faults.stage import AUTH
 from campaigns.faults.trial import Fault
 
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.evidence.bundle.folder import write_evidence
-from drengine.journal.sqlite import SqliteStore
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(300)]
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from drengine.errors import DrError, StoreFailed
-from drengine.journal.sqlite import SqliteStore
+from drengine.common.errors import DrError, StoreFailed
+from drengine.engine.journal.sqlite import SqliteStore
 
 apsw = pytest.importorskip("apsw", reason="apsw is not installed: no VFS to fail")
 

@@ -19,11 +19,11 @@ import psycopg
 import pytest
 from support.open_store import store_at
 
-from drengine.errors import Fenced, Locked
-from drengine.journal import verify
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.records import Draft, Head, RecordType, Signal
+from drengine.common.errors import Fenced, Locked
+from drengine.common.ids import RunId
+from drengine.engine.journal import verify
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Draft, Head, RecordType, Signal
 
 pytestmark = pytest.mark.faults
 
@@ -36,9 +36,9 @@ PRELUDE = """
 import sys
 sys.path.insert(0, "tests")
 from support.open_store import store_at
-from drengine.errors import DrError, Fenced, Locked, StoreFailed
-from drengine.model.ids import RunId
-from drengine.model.records import Draft, Head, RecordType
+from drengine.common.errors import DrError, Fenced, Locked, StoreFailed
+from drengine.common.ids import RunId
+from drengine.engine.state.records import Draft, Head, RecordType
 
 RUN = RunId("r-0123456789ab")
 
@@ -132,7 +132,7 @@ ZOMBIE = (
     PRELUDE
     + """
 import time
-from drengine.journal import postgres
+from drengine.engine.journal import postgres
 postgres.SESSION_SECONDS = 1.0
 store = store_at(sys.argv[1])
 lease = store.acquire(RUN, "zombie")

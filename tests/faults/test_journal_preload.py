@@ -19,8 +19,8 @@ EVERY = int(os.environ.get("DRENGINE_DISK_EVERY", "9"))
 WRITER = """
 import sys
 from pathlib import Path
-from drengine.errors import DrError
-from drengine.journal.sqlite import connect_file
+from drengine.common.errors import DrError
+from drengine.engine.journal.sqlite import connect_file
 from campaigns.journal_damage import story
 
 class Told(list):

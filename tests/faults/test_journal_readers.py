@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from campaigns.journal_damage.story import RUN
 
-from drengine.journal import verify
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal import verify
+from drengine.engine.journal.sqlite import SqliteStore
 
 pytestmark = pytest.mark.faults
 
@@ -21,8 +21,8 @@ SECONDS = 3.0
 WRITER = """
 import sys
 from pathlib import Path
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.records import Head, RecordType
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Head, RecordType
 from campaigns.journal_damage.story import RUN, draft
 
 store = SqliteStore(Path(sys.argv[1]))

@@ -14,14 +14,14 @@ from campaigns.faults.host import host_in, stopped_before_the_restore, wait_for
 from campaigns.faults.judge import judge
 from campaigns.faults.people import People
 
-from drengine.app.status.view import RunFollower
+from drengine.common.errors import Locked
 from drengine.engine.core.fold import fold
-from drengine.errors import Locked
-from drengine.journal.sqlite import SqliteStore
-from drengine.journal.verify import verify_run
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.journal.verify import verify_run
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import StepStatus
 from drengine.lab import commands
-from drengine.model.records import RecordType as R
-from drengine.model.run import StepStatus
+from drengine.runs.status.view import RunFollower
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(300)]
 

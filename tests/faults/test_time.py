@@ -11,17 +11,17 @@ from campaigns.faults.host import host_in
 from campaigns.faults.people import People
 from campaigns.faults.trial import Fault
 
-from drengine.app.status.view import RunFollower
+from drengine.common.canonical_json import digest
+from drengine.common.secret import USER_DELEGATION
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
-from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 from drengine.lab.blob.domain import make_sas
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
-from drengine.model.canonical import digest
-from drengine.model.secret import USER_DELEGATION
+from drengine.runs.status.view import RunFollower
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(300)]
 

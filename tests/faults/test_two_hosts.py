@@ -14,12 +14,12 @@ from campaigns.faults.host import host_in, stopped_before_the_restore, waiting_f
 from campaigns.faults.judge import judge
 from campaigns.faults.stage import QUICK, prepare
 
+from drengine.common.errors import HandedOver, JournalError
 from drengine.engine.core.fold import fold
-from drengine.errors import HandedOver, JournalError
-from drengine.journal.sqlite import SqliteStore
-from drengine.journal.verify import verify_run
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.journal.verify import verify_run
+from drengine.engine.state.records import RecordType as R
 from drengine.lab import commands
-from drengine.model.records import RecordType as R
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(300)]
 

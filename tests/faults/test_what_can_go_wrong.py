@@ -11,9 +11,9 @@ from campaigns.faults.host import Host, host_in, wait_for
 from campaigns.faults.rehearsal import COPY, left_in
 from campaigns.faults.stranger import Stranger
 
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
-from drengine.journal.sqlite import SqliteStore
 from drengine.lab import commands
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow, pytest.mark.timeout(180)]

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from support.brokers import NoBroker, Redis, free_port
 
-from drengine.app.home import Home
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 from drengine.fleet.celery_worker import make_app, refuse_cluster
+from drengine.host.home import Home
 
 
 def app_of(monkeypatch, url, **more):

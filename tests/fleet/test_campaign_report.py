@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from drengine.common.times import typed_ms
 from drengine.fleet.campaign_report import build_report
 from drengine.fleet.campaign_tables import DrillAttempt, StartedCampaign
 from drengine.fleet.schedule import Drill, read_campaign
-from drengine.model.times import typed_ms
 
 DAILY = """\
 apiVersion: drengine/v1

@@ -10,11 +10,11 @@ import yaml
 from campaigns.fleet.stage import RUNBOOK as NEW_HSM
 from support.brokers import Redis
 
-from drengine.errors import InputError, RunbookError
+from drengine.common.errors import InputError, RunbookError
+from drengine.common.times import typed_ms
 from drengine.fleet.check_campaign import check_campaign
 from drengine.fleet.schedule import read_campaign
 from drengine.lab.arm.scope import STANDBY_GROUP, subscription_id
-from drengine.model.times import typed_ms
 
 RUNBOOK = Path(__file__).with_name("talk.yaml")
 CAMPAIGN = """\

@@ -10,11 +10,11 @@ import pytest
 from support.managed_identity import managed_identity
 from support.postgres_server import running
 
-from drengine.app.home import Home
 from drengine.azure.token_cache import claims_unverified
-from drengine.errors import InputError, JournalError
+from drengine.common.errors import InputError, JournalError
+from drengine.engine.journal.postgres_database import PostgresDatabase
 from drengine.fleet.open import open_fleet
-from drengine.journal.postgres_database import PostgresDatabase
+from drengine.host.home import Home
 
 MANUAL = Path(__file__).parents[2] / "docs" / "fleet.md"
 

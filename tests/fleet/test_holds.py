@@ -15,15 +15,15 @@ from campaigns.fleet.outages import Receiver
 from support.brokers import Redis
 from support.postgres_server import running
 
-from drengine.app.home import Home
-from drengine.app.notify.addresses import store_addresses
-from drengine.app.runs.holds import find_hold
-from drengine.errors import GuardError
-from drengine.fleet import watch
+from drengine.common.errors import GuardError
+from drengine.engine.state.records import Draft, RecordType
+from drengine.fleet import worker_threads
 from drengine.fleet.board import read_board
 from drengine.fleet.open import open_fleet
 from drengine.fleet.release import release
-from drengine.model.records import Draft, RecordType
+from drengine.host.home import Home
+from drengine.host.notifications.addresses import store_addresses
+from drengine.runs.drive.fleet_holds import find_hold
 
 pytestmark = pytest.mark.slow
 
@@ -164,7 +164,9 @@ def test_a_role_that_only_reads_sees_a_fleet_without_the_added_tables(site):
 
 def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site, monkeypatch):
     events = {}
-    monkeypatch.setattr(watch, "queue_event", lambda *it, **_: events.update({it[3]: it[2]}))
+    monkeypatch.setattr(
+        worker_threads, "queue_event", lambda *it, **_: events.update({it[3]: it[2]})
+    )
     with open_fleet(site.home) as fleet, site.home.open() as store:
 
         def fail(*workers):
@@ -174,7 +176,7 @@ def test_a_stuck_run_is_one_event_for_each_spell_in_which_all_workers_fail(site,
                 "UPDATE drengine.fleet_failures SET since = since - interval '61s'"
                 " WHERE since > now() - interval '1m'"
             )
-            watch.queue_alerts(fleet, store, 0, pytest.fail)
+            worker_threads.queue_alerts(fleet, store, 0, pytest.fail)
             return len(events)
 
         fleet.mark_alive("a", 1, "1.0")

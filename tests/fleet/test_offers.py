@@ -6,12 +6,12 @@ import secrets
 
 import pytest
 
-from drengine.azure.pace import BUCKET, PER_SECOND
+from drengine.azure.rate_limits import BUCKET, PER_SECOND
+from drengine.common.ids import RunId
+from drengine.engine.journal.postgres import PostgresStore
+from drengine.engine.state.records import Draft, RecordType, Signal
 from drengine.fleet.continue_run import SharedBudget
 from drengine.fleet.database import FleetDatabase
-from drengine.journal.postgres import PostgresStore
-from drengine.model.ids import RunId
-from drengine.model.records import Draft, RecordType, Signal
 
 
 class Tables:

@@ -11,20 +11,20 @@ from campaigns.fleet.estate import _plan
 from support.brokers import Redis
 from support.managed_identity import managed_identity
 
-from drengine.app.decisions.prose.context import describe_context
-from drengine.app.decisions.prose.principals import Principals
-from drengine.app.status.result import result_from_evidence
-from drengine.app.status.view import read_run
-from drengine.app.status.waits import approver_names
+from drengine.actions.gate_wording.context import describe_context
+from drengine.actions.gate_wording.principals import Principals
 from drengine.drills.people import Cast, create_cast
+from drengine.engine.trust.signatures import key_signer
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.lab import commands, entra
 from drengine.lab.arm.resource import HSM
 from drengine.lab.blob.domain import grant_role
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
-from drengine.runbook.plan_file import read_plan
-from drengine.trust.signatures import key_signer
+from drengine.runbook.planning.plan_file import read_plan
+from drengine.runs.status.result import result_from_evidence
+from drengine.runs.status.view import read_run
+from drengine.runs.status.waits import approver_names
 
 PLANNER = "00000000-0000-4000-8000-00000000000a"
 WORKLOAD = "00000000-0000-4000-8000-00000000000b"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 
-from drengine.app import database_token
+from drengine.engine.trust.approvers import Approver
 from drengine.fleet.continue_run import submitters
-from drengine.trust.approvers import Approver
+from drengine.host import database_token
 
 
 def test_whoever_starts_or_continues_a_campaign_counts_in_any_letter_case():

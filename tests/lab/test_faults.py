@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 from drengine.lab import commands
 from drengine.lab.faults import NAMED
 

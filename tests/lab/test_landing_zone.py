@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from drengine.common.errors import InputFileError, UsageError
 from drengine.drills import drill
-from drengine.errors import InputFileError, UsageError
 from drengine.lab import commands, estatefile
 
 ARM = "https://management.azure.com"

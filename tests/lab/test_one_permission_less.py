@@ -17,18 +17,18 @@ from typing import Any
 
 import pytest
 
-from drengine.app.home import Home
-from drengine.app.plans.make_plan import PlanRequest, make_plan
-from drengine.app.sign_in import SignIn
+from drengine.common.errors import DrError
 from drengine.drills.drill import TARGET, DrillDisplay, DrillRequest, run_drill
 from drengine.drills.processes import Engine
 from drengine.drills.situations import SITUATIONS, Scene
-from drengine.errors import DrError
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
 from drengine.lab import commands, estatefile, serve
 from drengine.lab.arm.rights import action_of
 from drengine.lab.home import LabHome
 from drengine.lab.service import Lab
-from drengine.model.runbook import RunClass
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.plans.make_plan import PlanRequest, make_plan
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

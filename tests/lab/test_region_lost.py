@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from drengine.clock import LabClock
+from drengine.common.clock import LabClock
+from drengine.common.times import utc_text
 from drengine.drills import drill
 from drengine.drills.situations import surviving_storage
 from drengine.evidence.report import pdf
 from drengine.lab import commands
-from drengine.model.times import utc_text
 
 LOST = "westeurope"
 REASON = "the region is destroyed"

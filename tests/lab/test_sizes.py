@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from drengine.azure.pace import BUCKET, UNDER_WAY
+from drengine.azure.rate_limits import BUCKET, UNDER_WAY
+from drengine.common.canonical_json import parse_canonical
 from drengine.drills.drill import DrillDisplay, DrillRequest, run_drill
 from drengine.drills.processes import Engine
 from drengine.evidence.bundle.layout import ATTACHED
 from drengine.lab import commands
 from drengine.lab.spec import scaled_estate
-from drengine.model.canonical import parse_canonical
 
 KEYS, INSTANCES, DATABASES = 520, 12, 24  # `make large` has a full HSM and 300 instances
 

@@ -16,7 +16,7 @@ import pytest
 from support import launcher
 
 import drengine
-from drengine.errors import InputError, InputFileError, StepFailed
+from drengine.common.errors import InputError, InputFileError, StepFailed
 from drengine.lab import commands, spec
 from drengine.lab.home import LabHome
 

@@ -7,8 +7,8 @@ import runpy
 import pytest
 from manual.examples import ROOT
 
-from drengine.app.schedule.estate import REFRESH_ROLES
-from drengine.model.hsm_roles import BUILT_IN
+from drengine.estate.hsm.roles import BUILT_IN
+from drengine.protect.schedule.job_access import REFRESH_ROLES
 
 
 @pytest.fixture(scope="module")

@@ -12,12 +12,12 @@ import pytest
 from manual.examples import ROOT, Shell, blocks_of, commands_of, environment_of
 from support.night import PASS, ROLES
 
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
+from drengine.common.times import utc_text
 from drengine.drills.situations import SITUATIONS
+from drengine.host.home import Home
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec
-from drengine.model.times import utc_text
+from drengine.runs.status.view import read_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

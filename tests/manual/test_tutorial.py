@@ -16,11 +16,11 @@ import pytest
 from manual.examples import Shell, blocks_of, commands_of, environment_of
 from support.ceremony_people import WORDS
 
-from drengine.errors import StepFailed
+from drengine.common.errors import StepFailed
+from drengine.common.times import HOUR_MS
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.settings import Settings, load_settings
-from drengine.model.times import HOUR_MS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from drengine.model.canonical import _parse_quickly, canonical, parse_canonical
+from drengine.common.canonical_json import _parse_quickly, canonical, parse_canonical
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 VALUES = st.recursive(

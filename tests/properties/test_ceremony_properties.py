@@ -18,7 +18,7 @@ from drengine.ceremony.crypto.shamir import PRIME, ShamirShare, recover
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.documents.encoding import KeyAgreement, parse_jwe
-from drengine.errors import CeremonyError, DomainError, InputFileError
+from drengine.common.errors import CeremonyError, DomainError, InputFileError
 
 CEK = bytes(range(64))
 UNHURRIED = settings(deadline=None, max_examples=60)

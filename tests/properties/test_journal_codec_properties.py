@@ -16,14 +16,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.journal_chains import verify_lines
 
-from drengine.errors import JournalDamaged, JournalError
-from drengine.journal import codec
-from drengine.journal.archive import split_lines
-from drengine.journal.codec import ABSENT, RecordLine, parse_fast
-from drengine.model.canonical import canonical
-from drengine.model.ids import RunId
-from drengine.model.records import FIRST_PREV, Draft, Head, Record, RecordType
-from drengine.model.times import utc_ms
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import JournalDamaged, JournalError
+from drengine.common.ids import RunId
+from drengine.common.times import utc_ms
+from drengine.engine.journal import codec
+from drengine.engine.journal.archive import split_lines
+from drengine.engine.journal.codec import ABSENT, RecordLine, parse_fast
+from drengine.engine.state.records import FIRST_PREV, Draft, Head, Record, RecordType
 
 RUN = RunId("r-0123456789ab")
 PREV = "ab" * 32

@@ -9,18 +9,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from drengine.errors import DrError, ExpressionError, RunbookError
-from drengine.model.canonical import Json, canonical, plain
-from drengine.model.catalogue import ActionSpec, Catalogue, Parameter, Repeat
-from drengine.model.plan import CloudIdentity, Plan
-from drengine.model.runbook import InputSpec, InputType, RunClass
+from drengine.common.canonical_json import Json, canonical, plain
+from drengine.common.errors import DrError, ExpressionError, RunbookError
 from drengine.runbook.durations import format_duration, parse_duration
-from drengine.runbook.expression_syntax import FUNCTIONS
-from drengine.runbook.expressions import evaluate, references, resolve
+from drengine.runbook.expressions.evaluate import evaluate, references, resolve
+from drengine.runbook.expressions.syntax import FUNCTIONS
 from drengine.runbook.input_types import MistypedInput, typed_value
-from drengine.runbook.loader import check, load_runbook
-from drengine.runbook.plan_file import read_plan
-from drengine.runbook.planner import make_plan
+from drengine.runbook.loading.loader import check, load_runbook
+from drengine.runbook.planning.plan_file import read_plan
+from drengine.runbook.planning.planner import make_plan
+from drengine.runbook.types.catalogue import ActionSpec, Catalogue, Parameter, Repeat
+from drengine.runbook.types.plan import CloudIdentity, Plan
+from drengine.runbook.types.runbook import InputSpec, InputType, RunClass
 from drengine.runbook.yaml import parse_yaml
 
 # Two cores are shared: an example may take long without being slow.

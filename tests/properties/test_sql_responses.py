@@ -21,8 +21,10 @@ from campaigns.simulation.trace import Written
 from campaigns.simulation.world import Simulation
 from support.sql_error_codes import STATUS_OF
 
-from drengine.errors import AzureError, UnknownOutcome
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, UnknownOutcome
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_error_codes import SERVICE_CODES, look_up_code
+from drengine.estate.azure_resources import (
     Database,
     NewHsm,
     Operation,
@@ -30,9 +32,7 @@ from drengine.model.cloud import (
     OperationState,
     OperationStatus,
 )
-from drengine.model.key_validation import UNTESTED
-from drengine.model.run import RunStatus
-from drengine.model.service_codes import SERVICE_CODES, look_up_code
+from drengine.estate.consumers.key_validation import UNTESTED
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.home import kit_copy_folder
-from drengine.app.status.closures import read_changes
+from drengine.host.home import kit_copy_folder
+from drengine.runs.history.task_closures import read_changes
 
 SAMPLE = json.loads((Path(__file__).parent / "closures/signed.json").read_bytes())
 

@@ -16,16 +16,16 @@ import pytest
 from support.memory_store import MemoryStore
 from support.two_step_run import WHERE, Clock
 
-from drengine.app.library import catalogue
-from drengine.engine.create_run import create_run
-from drengine.installation import tool_facts
-from drengine.model.first_record import FirstRecord
-from drengine.model.plan import PLAN_SCHEMA
-from drengine.model.plan_summary import PlanSummary
-from drengine.model.run import UnverifiedOperator
-from drengine.model.runbook import RunClass
-from drengine.runbook.loader import load_runbook
-from drengine.runbook.planner import make_plan
+from drengine.common.installation import tool_facts
+from drengine.driver.create_run import create_run
+from drengine.engine.state.first_record import FirstRecord
+from drengine.engine.state.run import UnverifiedOperator
+from drengine.host.runbooks.library import catalogue
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.planning.planner import make_plan
+from drengine.runbook.types.plan import PLAN_SCHEMA
+from drengine.runbook.types.plan_summary import PlanSummary
+from drengine.runbook.types.runbook import RunClass
 
 HERE = Path(__file__).parent
 RUNBOOK = """\

@@ -8,9 +8,9 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from drengine.model.plan import PLAN_SCHEMA
-from drengine.model.shapes.members import alternatives, element_of, members_of
-from drengine.model.shapes.plan import Discovered
+from drengine.actions.shapes.plan import Discovered
+from drengine.runbook.types.plan import PLAN_SCHEMA
+from drengine.runbook.types.shape_members import alternatives, element_of, members_of
 
 HERE = Path(__file__).parent
 

@@ -20,8 +20,8 @@ from replay.promised.samples import SECRET
 from replay.promised.shapes import shape_of
 from replay.promised.story import plain_environment
 
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.fleet.schedule import read_campaign
-from drengine.trust.register import read_trust
 
 WITH_FLEET = sorted(path.parent.name for path in PLACE.glob(f"*/{ARCHIVE}"))
 WITH_HOLDS = [release for release in WITH_FLEET if release != "7725837a"]

@@ -12,11 +12,11 @@ from replay.promised.incident_samples import ARCHIVE, CLOSING_NOTE, WITH_INCIDEN
 from replay.promised.release import PLACE
 from replay.promised.samples import SECRET
 
-from drengine.app.evidence.verify import verify_incident
-from drengine.app.home import kit_copy_folder
-from drengine.app.kit.lock import read_lock
-from drengine.app.status.closures import read_changes
-from drengine.kit.chain import verify_chain
+from drengine.evidence.operations.verify import verify_incident
+from drengine.host.home import kit_copy_folder
+from drengine.kit.format.chain import verify_chain
+from drengine.kit.lock import read_lock
+from drengine.runs.history.task_closures import read_changes
 
 
 @pytest.fixture(scope="module", params=WITH_INCIDENT)

@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 from replay.promised.samples import SECRET
 
+from drengine.common.installation import template_folder
+from drengine.engine.journal import codec
+from drengine.engine.journal.archive import lines_in
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.verify_bundle import verify_bundle
-from drengine.installation import template_folder
-from drengine.journal import codec
-from drengine.journal.archive import lines_in
-from drengine.model.records import RecordType as R
-from drengine.trust.register import read_trust
 
 
 @pytest.fixture

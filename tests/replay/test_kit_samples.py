@@ -30,24 +30,24 @@ from support import webhook
 from support.card import commands_on, text_of_page
 
 from drengine.actions.lookup.inventory import parse_inventory
-from drengine.app.home import Home
-from drengine.app.kit.history import HsmHistory
-from drengine.app.kit.inventories import inventory_files
-from drengine.app.kit.journals import kit_runs, newest_head
-from drengine.app.kit.messages import ReplyKind, new_replies, open_calls
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import read_durations
-from drengine.app.kit.runbooks import Runbooks
-from drengine.app.kit.unpack import custody_proofs
-from drengine.app.notify import outbox
-from drengine.app.recovery_plan.document import read_plan
-from drengine.app.reporter import SILENT
-from drengine.app.runs.kit_transfer import import_from_kit
-from drengine.app.runs.options import KitAccess
-from drengine.app.sign_in import SignIn
-from drengine.app.whatif.daily import last_forecast
 from drengine.evidence.report import pdf, render
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT
+from drengine.host.sign_in import SignIn
+from drengine.kit.inventories import inventory_files
+from drengine.kit.journals import kit_runs, newest_head
+from drengine.kit.messages import ReplyKind, new_replies, open_calls
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.results import read_durations
+from drengine.kit.runbooks import Runbooks
+from drengine.kit.unpack import custody_proofs
+from drengine.protect.readiness.what_if import last_forecast
+from drengine.protect.recovery_plan.document import read_plan
+from drengine.runs.check_history.history import HsmHistory
+from drengine.runs.drive.kit_transfer import import_from_kit
+from drengine.runs.drive.options import KitAccess
+from drengine.runs.notify import outbox
 
 SAMPLES = sorted((Path(__file__).parent / "kits").glob("*.tar.xz"))
 HSM, LATER_MS = "contoso--hsm", 4 * 10**12

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from drengine.app.kit.config_file import load_config
-from drengine.app.kit.lock import read_lock
-from drengine.kit.chain import verify_chain
+from drengine.kit.config_file import load_config
+from drengine.kit.format.chain import verify_chain
+from drengine.kit.lock import read_lock
 
 WORDS_OF_VERSION_2 = (
     "kayak engine fossil agent orchid quartz valley kettle bronze tractor canoe scarf"

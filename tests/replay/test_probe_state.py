@@ -3,8 +3,8 @@
 from dataclasses import replace
 from pathlib import Path
 
-from drengine.app.probe.files import load
-from drengine.app.probe.state import ProbeReading, ProbeState, judge_reading
+from drengine.protect.probe.files import load
+from drengine.protect.probe.state import ProbeReading, ProbeState, judge_reading
 
 
 def test_its_loss_is_not_sent_again_but_its_end_and_a_later_version_are_sent():

@@ -12,14 +12,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.home import Home
-from drengine.app.kit.history import HsmHistory
-from drengine.app.kit.inventories import newest_inventory
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
+from drengine.estate.consumers.key_users import GAP_SUBJECTS
 from drengine.evidence.report.readiness import gap_id
-from drengine.model.key_users import GAP_SUBJECTS
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.inventories import newest_inventory
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.runs.check_history.history import HsmHistory
 
 SAMPLE = Path(__file__).parent / "readiness/2026-12-29.tar.xz"
 HSM, GAP_ID, NEXT_DAY_MS = "contoso-hsm", "gap-8054a1d7fa", 1_795_600_000_000

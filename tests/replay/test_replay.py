@@ -15,17 +15,17 @@ import pytest
 from support.journal_chains import verify_lines
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
+from drengine.common.errors import JournalDamaged
+from drengine.common.ids import RunId
 from drengine.engine.core.decide import DriverSession, decide
 from drengine.engine.core.fold import apply, fold, initial_state
-from drengine.errors import JournalDamaged
-from drengine.journal import codec
-from drengine.journal.archive import split_lines
-from drengine.journal.verify import verify_folder
-from drengine.model.ids import RunId
-from drengine.model.records import Head
-from drengine.model.run import RunStatus
-from drengine.runbook.loader import load_planned
-from drengine.runbook.plan_file import read_plan
+from drengine.engine.journal import codec
+from drengine.engine.journal.archive import split_lines
+from drengine.engine.journal.verify import verify_folder
+from drengine.engine.state.records import Head
+from drengine.engine.state.run import RunStatus
+from drengine.runbook.loading.loader import load_planned
+from drengine.runbook.planning.plan_file import read_plan
 
 HERE = Path(__file__).parent
 VERSIONS = sorted(path.name for path in HERE.iterdir() if (path / "heads.json").exists())

@@ -19,9 +19,9 @@ from replay.promised.release import PLACE, RELEASED
 from replay.promised.samples import ARCHIVE, SECRET, unpack
 from replay.promised.story import GATE, plain_environment
 
-from drengine.app.evidence.verify import verify_incident
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.verify_bundle import verify_bundle
-from drengine.trust.register import read_trust
+from drengine.evidence.operations.verify import verify_incident
 
 BUNDLES = sorted((PLACE / "bundles").glob("*.tar.xz"))
 

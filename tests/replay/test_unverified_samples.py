@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from drengine.kit.call import read_unverified_call
-from drengine.kit.signed import read_unverified
-from drengine.kit.version import read_version
-from drengine.model.times import DAY_MS
+from drengine.common.times import DAY_MS
+from drengine.kit.format.call import read_unverified_call
+from drengine.kit.format.signed import read_unverified
+from drengine.kit.format.version import read_version
 
 SAMPLE = Path(__file__).parent / "unverified"
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from drengine.app.library import shipped_runbook_names
 from drengine.drills.situations import SITUATIONS
+from drengine.host.runbooks.library import shipped_runbook_names
 
 TESTS = Path(__file__).parents[1]
 CHILDREN = {

@@ -14,8 +14,8 @@ import pytest
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.drills.situations import SITUATIONS, Scene, surviving_storage
+from drengine.estate.azure_resources import OperationState
 from drengine.lab import commands
-from drengine.model.cloud import OperationState
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

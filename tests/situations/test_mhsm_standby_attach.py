@@ -14,10 +14,10 @@ import pytest
 from support.lab_keys import ask_hsm, make_key, set_protector
 from support.operator_site import Site
 
+from drengine.common.ids import run_id_of
 from drengine.drills.processes import Engine
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
-from drengine.model.ids import run_id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -6,7 +6,7 @@ import pytest
 from support.ceremony_people import AtTerminal, Custodian
 from support.night import PASS, Night
 
-from drengine.app.home import Home
+from drengine.host.home import Home
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(900)]
 

@@ -10,7 +10,7 @@ import pytest
 from support.ceremony_people import AtTerminal
 from support.night import PASS, Night
 
-from drengine.app.home import Home
+from drengine.host.home import Home
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

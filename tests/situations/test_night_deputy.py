@@ -12,8 +12,8 @@ import pytest
 from support.ceremony_people import WORDS, AtTerminal
 from support.night import PASS, Night
 
-from drengine.app.home import Home
-from drengine.model.run import NOT_INDEPENDENT
+from drengine.engine.state.run import NOT_INDEPENDENT
+from drengine.host.home import Home
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(900)]
 

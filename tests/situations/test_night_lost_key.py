@@ -9,7 +9,7 @@ import sys
 import pytest
 from support.night import ROLES, Night
 
-from drengine.model.records import is_version_note
+from drengine.engine.state.records import is_version_note
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

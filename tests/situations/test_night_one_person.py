@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from support.night import ROLES, Night
 
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
+from drengine.host.home import Home
 from drengine.lab import commands
+from drengine.runs.status.view import read_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -19,9 +19,9 @@ from support.ceremony_people import AtTerminal
 from support.lab_keys import ask_arm, ask_arm_as, ask_hsm, make_key, set_protector
 from support.night import PASS, Night
 
+from drengine.common.times import instant_ms
+from drengine.estate.hsm.roles import ADMINISTRATOR
 from drengine.lab import commands
-from drengine.model.hsm_roles import ADMINISTRATOR
-from drengine.model.times import instant_ms
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 from support.landing_zone import keep_only_instances
 
-from drengine.app.status.view import read_run
 from drengine.drills import drill
 from drengine.lab import commands, estatefile
 from drengine.lab.client import LoopbackClient
 from drengine.lab.spec import RoleSpec
 from drengine.lab.tokens import mint_token
+from drengine.runs.status.view import read_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(600)]
 

@@ -11,12 +11,12 @@ import pytest
 from support.checked_estate import checked_estate
 from support.operator_site import WAITS
 
-from drengine.app.kit.inventories import newest_inventory
+from drengine.common.ids import run_id_of
+from drengine.estate.backup_folders import recorded_folders
+from drengine.estate.hsm.lineage import backups_for, lineage_of
+from drengine.kit.inventories import newest_inventory
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
-from drengine.model.backup_folders import recorded_folders
-from drengine.model.ids import run_id_of
-from drengine.model.lineage import backups_for, lineage_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(900)]
 HSM = "contoso--hsm"

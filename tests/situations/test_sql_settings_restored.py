@@ -12,8 +12,8 @@ import pytest
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.drills import drill
+from drengine.estate.azure_resources import OperationState
 from drengine.lab import commands
-from drengine.model.cloud import OperationState
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(500)]
 

@@ -13,19 +13,14 @@ import pytest
 from support import kits
 from support.operator_site import Site
 
-from drengine.app.home import Home
-from drengine.app.kit.identity import (
-    create_own_key,
-    default_key_file,
-    identity_with_key,
-    save_identity,
-)
+from drengine.common.ids import run_id_of
+from drengine.common.secret import Secret
 from drengine.drills.processes import Engine
-from drengine.kit.people import JoinRequest, admit, change_roles
+from drengine.host.home import Home
+from drengine.kit.format.members import JoinRequest, admit, change_roles
+from drengine.kit.identity import create_own_key, default_key_file, identity_with_key, save_identity
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
-from drengine.model.ids import run_id_of
-from drengine.model.secret import Secret
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

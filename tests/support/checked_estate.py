@@ -15,13 +15,13 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
 )
 
-from drengine.app.kit.identity import Identity, save_identity
-from drengine.app.kit.people import pending_join_requests
-from drengine.app.kit.roles import gates_of, known_roles
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.drills.processes import Engine
-from drengine.kit.config import Config
-from drengine.kit.people import admit
+from drengine.kit.format.config import Config
+from drengine.kit.format.members import admit
+from drengine.kit.identity import Identity, save_identity
+from drengine.kit.manage_people import pending_join_requests
+from drengine.kit.roles import gates_of, known_roles
 from drengine.lab import commands
 from support import kits, operator_site
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from drengine.model.hsm_roles import CRYPTO_USER
-from drengine.model.times import instant_ms
+from drengine.common.times import instant_ms
+from drengine.estate.hsm.roles import CRYPTO_USER
 
 TAKEN_AT = "2026-11-20T04:17:00Z"
 NOW_MS = (instant_ms(TAKEN_AT) or 0) + 86_400_000

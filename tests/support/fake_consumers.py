@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from drengine.model.addresses import is_on_host
-from drengine.model.cloud import Consumer
-from drengine.model.key_users import KeyUsers
+from drengine.common.addresses import is_on_host
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.consumers.key_users import KeyUsers
 
 
 @dataclass

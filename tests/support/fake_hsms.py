@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from drengine.errors import AzureError
-from drengine.model.cloud import HsmTrace, find_named
-from drengine.model.gather import Listing
+from drengine.common.errors import AzureError
+from drengine.common.gather import Listing
+from drengine.estate.azure_resources import HsmTrace, find_named
 
 
 class ListedHsms:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from drengine.model.cloud import ResourceGroup
-from drengine.model.gather import Listing
+from drengine.common.gather import Listing
+from drengine.estate.azure_resources import ResourceGroup
 
 
 class UnknownLocations:

@@ -14,13 +14,13 @@ from unittest.mock import AsyncMock
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.errors import NotAuthorized
-from drengine.model.canonical import sha256_hex
-from drengine.model.cloud import HsmResource
-from drengine.model.ids import RunId
-from drengine.model.plan import CloudIdentity
-from drengine.model.runbook import RunClass
-from drengine.model.secret import Secret
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import NotAuthorized
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
+from drengine.estate.azure_resources import HsmResource
+from drengine.runbook.types.plan import CloudIdentity
+from drengine.runbook.types.runbook import RunClass
 from support.fake_hsms import with_lookups
 
 RUN = RunId("r-0123456789ab")

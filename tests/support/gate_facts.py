@@ -8,10 +8,10 @@ from pathlib import Path
 
 import yaml
 
-from drengine.app.decisions.prose import Prose, describe_request
-from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_SERVICE_USER, CRYPTO_USER
-from drengine.model.shapes.consumer_facts import ROTATION_ENDS
-from drengine.trust.approval import Asked
+from drengine.actions.gate_wording import Prose, describe_request
+from drengine.actions.shapes.consumer_facts import ROTATION_ENDS
+from drengine.engine.trust.approval import Asked
+from drengine.estate.hsm.roles import ADMINISTRATOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 
 RUNBOOKS = Path(__file__).parents[2] / "runbooks"
 

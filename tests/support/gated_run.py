@@ -1,6 +1,6 @@
 """A run that waits at a gate, and people with keys: the cheapest place to decide something.
 
-Used by the tests of `drengine.trust`, over memory, and of the command line, over SQLite.
+Used by the tests of `drengine.engine.trust`, over memory, and of the command line, over SQLite.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.app.approvers import store_kit_approvers, with_kit_approvers
-from drengine.app.reporter import SILENT
-from drengine.engine.chain import Chain
-from drengine.engine.create_run import create_run
-from drengine.engine.environment import Environment
-from drengine.engine.inbox import record_signals
-from drengine.engine.request_gate import unverified_terms
-from drengine.model.canonical import digest, sha256_hex
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.records import Signal
-from drengine.model.runbook import RunClass
-from drengine.runbook.loader import load_runbook
-from drengine.trust.approval import ApprovalStatement, Asked
-from drengine.trust.approvers import Approver, TrustedPublicKey
-from drengine.trust.check_approval import check_signed_decision
-from drengine.trust.keys import keyid_of, make_key, public_pem
-from drengine.trust.register import ApproverRegister
-from drengine.trust.signatures import key_signer, sign_envelope
+from drengine.common.canonical_json import digest, sha256_hex
+from drengine.driver.chain import Chain
+from drengine.driver.create_run import create_run
+from drengine.driver.environment import Environment
+from drengine.driver.inbox import record_signals
+from drengine.driver.request_gate import unverified_terms
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import Signal
+from drengine.engine.trust.approval import ApprovalStatement, Asked
+from drengine.engine.trust.approvers import Approver, TrustedPublicKey
+from drengine.engine.trust.check_approval import check_signed_decision
+from drengine.engine.trust.keys import keyid_of, make_key, public_pem
+from drengine.engine.trust.signatures import key_signer, sign_envelope
+from drengine.engine.trust.trust_folder import ApproverRegister
+from drengine.host.reporter import SILENT
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.approvers import store_kit_approvers, with_kit_approvers
 from support.memory_store import MemoryDisk, MemoryStore
 
 NOW = 1_795_341_600_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from drengine.journal.codec import raise_damaged, records_of
-from drengine.model.ids import RunId
-from drengine.model.records import Head
+from drengine.common.ids import RunId
+from drengine.engine.journal.codec import raise_damaged, records_of
+from drengine.engine.state.records import Head
 
 
 # A chain cannot show that its end was cut off or its last line rewritten. That needs an anchor:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-from drengine.journal import export
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
+from drengine.common.ids import RunId
+from drengine.engine.journal import export
+from drengine.engine.journal.sqlite import SqliteStore
 
 IMPORTED_MS = 1_795_345_200_000
 

@@ -1,6 +1,6 @@
 """Count how often this process derives a key from a passphrase."""
 
-from drengine.keyfiles import encryption, private_keys
+from drengine.common.keyfiles import encryption, private_keys
 
 
 def record_derivations(monkeypatch) -> list[str]:

@@ -6,7 +6,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-from drengine.model.cloud import (
+from drengine.common.times import instant_ms
+from drengine.estate.azure_resources import (
     Consumer,
     HsmTrace,
     Instance,
@@ -17,9 +18,8 @@ from drengine.model.cloud import (
     Protector,
     RoleAssignment,
 )
-from drengine.model.hsm_roles import CRYPTO_USER
-from drengine.model.key_users import KeyUsers
-from drengine.model.times import instant_ms
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.hsm.roles import CRYPTO_USER
 from support.fake_reads import target
 
 OLD, NEW = "a" * 32, "b" * 32

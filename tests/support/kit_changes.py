@@ -3,14 +3,14 @@
 from contextlib import contextmanager
 from dataclasses import replace
 
-from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.reporter import Reporter
-from drengine.app.sign_in import SignIn
-from drengine.kit.people import remove
-from drengine.kit.signed import file_bytes, sign_document
-from drengine.kit.version import read_version
+from drengine.host.reporter import Reporter
+from drengine.host.sign_in import SignIn
+from drengine.kit.format.members import remove
+from drengine.kit.format.signed import file_bytes, sign_document
+from drengine.kit.format.version import read_version
+from drengine.kit.lock import lock_path, write_lock
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
 from support.kits import signer, with_person
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 
-from drengine.model.canonical import digest
-from drengine.trust.approval import REQUEST_SCHEMA, Asked
+from drengine.common.canonical_json import digest
+from drengine.engine.trust.approval import REQUEST_SCHEMA, Asked
 
 RUN, SHA = "r-000000000001", "0123456789abcdef" * 4
 FAILED = [{"rule": "H06", "severity": "block", "message": "no such region"}]

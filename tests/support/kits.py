@@ -6,18 +6,18 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 
-from drengine.app.home import Home
-from drengine.app.kit.config_file import save_config
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.publish import countersign, create_kit, publish
-from drengine.app.sign_in import SignIn
-from drengine.kit.config import Config
-from drengine.kit.people import JoinRequest, admit, change_roles
-from drengine.kit.version import Content, People
-from drengine.trust.approvers import TrustedPublicKey
-from drengine.trust.keys import keyid_of, make_key, public_pem
-from drengine.trust.signatures import key_signer
+from drengine.engine.trust.approvers import TrustedPublicKey
+from drengine.engine.trust.keys import keyid_of, make_key, public_pem
+from drengine.engine.trust.signatures import key_signer
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.config_file import save_config
+from drengine.kit.format.config import Config
+from drengine.kit.format.members import JoinRequest, admit, change_roles
+from drengine.kit.format.version import Content, People
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.publish import countersign, create_kit, publish
 
 GROUP = "/subscriptions/11111111-1111-1111-1111-111111111111/resourceGroups/security"
 CONFIG = Config(

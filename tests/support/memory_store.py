@@ -1,6 +1,6 @@
 """Keep journals in memory, for simulations and fast tests.
 
-It refuses the same things as `journal/sqlite`. Several stores can share one `MemoryDisk`, each
+It refuses the same things as `engine/journal/sqlite`. Several stores can share one `MemoryDisk`, each
 in the role of one process, and `crash` simulates the end of that process.
 """
 
@@ -13,9 +13,11 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
-from drengine.journal import codec, errors
-from drengine.journal.cache import cached_records
-from drengine.journal.chain import (
+from drengine.common.canonical_json import JsonObject, canonical, parse_canonical, sha256_hex
+from drengine.common.ids import RunId, root_of
+from drengine.engine.journal import codec, errors
+from drengine.engine.journal.cache import cached_records
+from drengine.engine.journal.chain import (
     BEFORE_FIRST_RECORD,
     ArrivingChain,
     RunRow,
@@ -28,12 +30,10 @@ from drengine.journal.chain import (
     record_after,
     records_until,
 )
-from drengine.journal.locks import Owner
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, parse_canonical, sha256_hex
-from drengine.model.ids import RunId, root_of
-from drengine.model.records import Draft, Head, Lease, Record, Signal
-from drengine.model.run import RunStatus
+from drengine.engine.journal.locks import Owner
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import Draft, Head, Lease, Record, Signal
+from drengine.engine.state.run import RunStatus
 
 
 @dataclass(slots=True)

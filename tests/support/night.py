@@ -12,12 +12,12 @@ from collections import Counter
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from drengine.app.home import Home
-from drengine.app.kit.run_link import CALL_FILE, exchange_folder
-from drengine.app.library import Library, catalogue
-from drengine.app.status.view import read_run
+from drengine.host.home import Home
+from drengine.host.runbooks.library import Library, catalogue
+from drengine.kit.run_link import CALL_FILE, exchange_folder
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
+from drengine.runs.status.view import read_run
 from support import launcher
 from support.ceremony_people import WORDS, AtTerminal, Combiner, Custodian
 

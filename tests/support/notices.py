@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from drengine.app.reporter import Reporter
 from drengine.cli import output
+from drengine.host.reporter import Reporter
 
 
 class NoticesTo(Reporter):

@@ -5,15 +5,15 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from drengine.journal.sqlite import SqliteStore
-from drengine.journal.store import JournalStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.journal.store import JournalStore
 
 
 def store_at(place: str) -> JournalStore:
     """Return the store of a home, or of a schema in PostgreSQL."""
     if not place.startswith("postgresql:"):
         return SqliteStore(Path(place))
-    from drengine.journal.postgres import PostgresStore
+    from drengine.engine.journal.postgres import PostgresStore
 
     url, _, schema = place.partition("#")
     return PostgresStore(url, Path(tempfile.gettempdir()) / "drengine-no-home", schema)

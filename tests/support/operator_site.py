@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from drengine.common.ids import run_id_of
 from drengine.drills.processes import Engine
 from drengine.lab import commands
 from drengine.lab.hsm import keystore
 from drengine.lab.sql import state
 from drengine.lab.store import reading
-from drengine.model.ids import run_id_of
 
 WAITS = 5
 

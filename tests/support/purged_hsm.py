@@ -7,24 +7,24 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from drengine.app.home import Home
-from drengine.app.kit.runbooks import Runbooks
-from drengine.app.recover import compare
-from drengine.app.recover import find_options as finding
-from drengine.app.recover.backups import Backup
-from drengine.app.recover.documents import Domain, RecoveryDocuments
-from drengine.app.recover.duration import USUAL, time_to_key
-from drengine.app.recover.find_options import RecoverRequest, find_options
-from drengine.app.recover.options import AzureState
-from drengine.app.recover.reader import AzureReader
-from drengine.app.sign_in import SignIn
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.cli.recover.operator import TerminalQuestions
-from drengine.model.cloud import Consumer, HsmDeletion
-from drengine.model.consumers import SQL_SERVER, STORAGE_ACCOUNT
-from drengine.model.key_users import KeyUsers
-from drengine.model.lineage import predecessor_tag
-from drengine.model.plan import CloudIdentity
+from drengine.estate.azure_resources import Consumer, HsmDeletion
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import SQL_SERVER, STORAGE_ACCOUNT
+from drengine.estate.hsm.lineage import predecessor_tag
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.runbooks import Runbooks
+from drengine.recover.planner import compare_options as compare
+from drengine.recover.planner import find_options as finding
+from drengine.recover.planner.choose_backup import Backup
+from drengine.recover.planner.estimate_duration import USUAL, time_to_key
+from drengine.recover.planner.find_documents import Domain, RecoveryDocuments
+from drengine.recover.planner.find_options import RecoverRequest, find_options
+from drengine.recover.planner.options import AzureState
+from drengine.recover.planner.reader import AzureReader
+from drengine.runbook.types.plan import CloudIdentity
 
 LOST_AT = "2025-12-01T02:00:00Z"
 HOST = "prod.managedhsm.azure.net"
@@ -75,9 +75,11 @@ def purged(tmp_path, monkeypatch):
         session = Mock()
         session.cloud.hsms.in_other_subscriptions = AsyncMock(return_value=[])
         monkeypatch.setattr(AzureReader, "read", lambda _, __, read: run_in_loop(read(session)))
-        monkeypatch.setattr("drengine.app.recover.compare.can_reach", AsyncMock(return_value=True))
+        monkeypatch.setattr(
+            "drengine.recover.planner.compare_options.can_reach", AsyncMock(return_value=True)
+        )
         monkeypatch.setattr(compare, "backup_to_restore", lambda *_: Backup("folder", 1, 2, 9))
-        monkeypatch.setattr("drengine.app.recover.coverage.why_unusable", lambda *_: "")
+        monkeypatch.setattr("drengine.recover.planner.key_coverage.why_unusable", lambda *_: "")
         monkeypatch.setattr(compare, "read_versions", read_versions)
         return find_options(Home(tmp_path), RecoverRequest("prod", **request), SignIn(), NO_ONE)
 

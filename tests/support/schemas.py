@@ -6,7 +6,7 @@ from functools import cache
 
 from jsonschema import Draft202012Validator
 
-from drengine.app.output_schemas import output_schema
+from drengine.cli.output_schemas import output_schema
 
 
 @cache

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 
 def of(step, *records):

@@ -10,10 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from drengine.trust.approvers import Approver, TrustedPublicKey
-from drengine.trust.passkeys import Assertion, new_passkey
-from drengine.trust.register import key_id
-from drengine.trust.signatures import Signer
+from drengine.engine.trust.approvers import Approver, TrustedPublicKey
+from drengine.engine.trust.passkeys import Assertion, new_passkey
+from drengine.engine.trust.signatures import Signer
+from drengine.engine.trust.trust_folder import key_id
 from support.gated_run import Person
 
 PAGE = "https://recovery.contoso.com"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.tasks import TASK_KINDS, task_key
 from drengine.evidence.facts.collect import collect
-from drengine.model.records import RecordType as R
-from drengine.model.tasks import TASK_KINDS, task_key
 
 INCIDENT = "2026-11-22T09:30:00.000Z"
 RECOVERY = {"keys": "proof.keys", "work": "people.work"}

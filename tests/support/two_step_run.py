@@ -20,21 +20,21 @@ from drengine.actions.action import (
     StepContext,
     Verified,
 )
-from drengine.engine.create_run import create_run
-from drengine.engine.driver import DriverOutcome, drive
-from drengine.engine.environment import Environment, Listener
-from drengine.errors import StoreFailed
-from drengine.journal.copies import JournalCopy
-from drengine.model.catalogue import ActionSpec, Catalogue, Repeat
-from drengine.model.findings import Finding, block, ok
-from drengine.model.ids import RunId
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import Record, Signal
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import Runbook, RunClass
-from drengine.model.secret import Secret
-from drengine.rules.contract import Rule
-from drengine.runbook.loader import load_runbook
+from drengine.actions.rules.contract import Rule
+from drengine.common.errors import StoreFailed
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
+from drengine.driver.create_run import create_run
+from drengine.driver.environment import Environment, Listener
+from drengine.driver.loop import DriverOutcome, drive
+from drengine.engine.journal.copies import JournalCopy
+from drengine.engine.state.records import Record, Signal
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.catalogue import ActionSpec, Catalogue, Repeat
+from drengine.runbook.types.findings import Finding, block, ok
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import Runbook, RunClass
 from support.memory_store import MemoryStore
 
 TEXT = """

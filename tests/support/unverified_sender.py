@@ -8,12 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.kit.identity import Identity
-from drengine.app.runs.calls import UnverifiedSender, build_call
-from drengine.app.status.view import read_run
-from drengine.kit.call import CeremonyCall
-from drengine.kit.people import JoinRequest, admit, change_roles
-from drengine.model.run import UnverifiedOperator
+from drengine.engine.state.run import UnverifiedOperator
+from drengine.kit.format.call import CeremonyCall
+from drengine.kit.format.members import JoinRequest, admit, change_roles
+from drengine.kit.identity import Identity
+from drengine.runs.drive.calls import UnverifiedSender, build_call
+from drengine.runs.status.view import read_run
 from support import kits
 from support.gated_run import Person, Place
 

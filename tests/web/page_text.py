@@ -7,7 +7,7 @@ from html import unescape
 
 from web.client import ADDRESS, Client
 
-from drengine.app.home import Home
+from drengine.host.home import Home
 from drengine.web.sign_in import SignIns
 from drengine.web.site import Site
 

@@ -18,17 +18,17 @@ from web.approver import Approver
 from web.conftest import faults_of
 from web.page_text import ask, words
 
-from drengine.app.kit.run_link import KitLink, link_to_kit
-from drengine.ceremony.documents.spoken import blob_words
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.canonical import digest
-from drengine.model.records import RecordType as R
-from drengine.model.run import UnverifiedOperator
-from drengine.model.runbook import RunClass
-from drengine.trust.approval import read_approval
-from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
-from drengine.trust.passkeys import fingerprint, read_passkey
-from drengine.trust.register import read_trust
+from drengine.ceremony.documents.spoken_code import blob_words
+from drengine.common.canonical_json import digest
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import UnverifiedOperator
+from drengine.engine.trust.approval import read_approval
+from drengine.engine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
+from drengine.engine.trust.passkeys import fingerprint, read_passkey
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.kit.run_link import KitLink, link_to_kit
+from drengine.runbook.types.runbook import RunClass
 
 pytestmark = pytest.mark.slow
 OFFICER = "security-officer"

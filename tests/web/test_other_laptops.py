@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.files import write_whole
+from drengine.common.files import write_whole
 
 pytestmark = pytest.mark.tools
 

@@ -12,9 +12,9 @@ from selenium.webdriver.common.keys import Keys
 from web.browser_page import errors, text, wait_for
 from web.conftest import faults_of, press
 
-from drengine.model.records import RecordType as R
-from drengine.model.run import WORK_LEFT
-from drengine.web.parts import PlayedPart, PlayedParts
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import WORK_LEFT
+from drengine.web.drill_roles import PlayedPart, PlayedParts
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 MARKUP = "<img src=x onerror=document.title='hit'><b>bold</b>"

@@ -17,11 +17,11 @@ from drengine.ceremony.documents.transcript import transcript_beside
 from drengine.drills import drill
 from drengine.drills.people import Cast, PlayedPeople
 from drengine.drills.processes import Engine
+from drengine.engine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
+from drengine.engine.trust.keys import make_key, public_pem
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.report import pdf
-from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
-from drengine.trust.keys import make_key, public_pem
-from drengine.trust.register import read_trust
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 ROLES = {

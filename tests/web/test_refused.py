@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 from web.client import ADDRESS, RUN, Client
 
-from drengine.app.home import Home
-from drengine.app.library import Library, catalogue, find_document
 from drengine.cli.serve import _lock_or_find_server
+from drengine.host.home import Home
+from drengine.host.runbooks.library import Library, catalogue, find_document
 from drengine.web import app, sign_in
-from drengine.web.parts import PlayedParts
+from drengine.web.drill_roles import PlayedParts
 from drengine.web.sign_in import SignIns
 from drengine.web.site import Site
 from drengine.web.stream import Feed

@@ -13,15 +13,15 @@ from support.soft_passkey import SoftPasskey
 from web.client import RUN
 from web.page_text import ask, words
 
-from drengine.app.kit.run_link import CALL_FILE, exchange_folder
-from drengine.app.status.command_prefix import VARIABLE, program
-from drengine.app.status.result import RunResult
-from drengine.model.incident import SEALED
-from drengine.model.known import SignedEstate
-from drengine.model.records import RecordType as R
-from drengine.model.records import with_excerpts
-from drengine.model.run import WORK_LEFT
-from drengine.trust.register import NAME
+from drengine.engine.state.notes import SEALED
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.records import with_excerpts
+from drengine.engine.state.run import WORK_LEFT
+from drengine.engine.trust.trust_folder import NAME
+from drengine.estate.signed_estate import SignedEstate
+from drengine.kit.run_link import CALL_FILE, exchange_folder
+from drengine.runs.status.command_prefix import VARIABLE, program
+from drengine.runs.status.result import RunResult
 
 PAGE = f"/runs/{RUN}"
 DECIDE = f"/decide?run={RUN}&step=declare"
@@ -90,7 +90,7 @@ def test_with_a_kit_the_pages_say_how_closures_reach_other_machines(story, home,
 
 def test_a_run_that_did_not_recover_does_not_look_finished(story, home, monkeypatch):
     ended = RunResult(10, "not recovered", reasons=("files-1 has no key",))
-    monkeypatch.setattr("drengine.app.status.result.result_from_evidence", lambda *_: ended)
+    monkeypatch.setattr("drengine.runs.status.result.result_from_evidence", lambda *_: ended)
     begun = leaves(story(steps=("create-hsm",)).plans(), "owner of files-1: look")
     begun.tell((R.RUN_FINISHED, {}))
     page = words(ask(home, PAGE))

@@ -9,8 +9,8 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 import pytest
 
-from drengine.drills import drill, watched
-from drengine.model.records import RecordType as R
+from drengine.drills import drill, drill_page
+from drengine.engine.state.records import RecordType as R
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -20,8 +20,8 @@ class SeenEnough(Exception):
 
 
 def test_the_link_of_a_drill_leads_to_its_run_where_a_person_decides(monkeypatch, tmp_path):
-    monkeypatch.setattr(watched, "_PATIENCE_SECONDS", math.inf)
-    monkeypatch.setattr(watched.webbrowser, "open", lambda _: None)
+    monkeypatch.setattr(drill_page, "_PATIENCE_SECONDS", math.inf)
+    monkeypatch.setattr(drill_page.webbrowser, "open", lambda _: None)
     opener, pages = build_opener(HTTPCookieProcessor()), []
 
     def post(address, **form):

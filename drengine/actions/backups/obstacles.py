@@ -22,14 +22,14 @@ from drengine.actions.lookup.storage import (
     with_writable_container,
 )
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, InputError
-from drengine.model.addresses import NamedHsm
-from drengine.model.azure_actions import find_missing_actions
-from drengine.model.backup_folders import UNLISTED, account_of, copy_command
-from drengine.model.cloud import StorageAccount
-from drengine.model.runbook import RunClass
-from drengine.model.shapes.backup import PlannedBackup
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, InputError
+from drengine.common.shell import command
+from drengine.estate.azure_permissions import find_missing_actions
+from drengine.estate.azure_resources import StorageAccount
+from drengine.estate.backup_folders import UNLISTED, account_of, copy_command
+from drengine.estate.backup_shapes import PlannedBackup
+from drengine.runbook.types.runbook import RunClass
 
 T = TypeVar("T")
 

@@ -10,11 +10,10 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.storage import backup_account
-from drengine.model.backup_folders import rehydrate_advice
-from drengine.model.cloud import StorageAccount
-from drengine.model.findings import STOPS, Finding, Severity, format_count, format_names, warn
-from drengine.model.inventory import Inventory
-from drengine.model.storage_survival import (
+from drengine.estate.azure_resources import StorageAccount
+from drengine.estate.backup_folders import rehydrate_advice
+from drengine.estate.inventory import Inventory
+from drengine.estate.storage_survival import (
     NEEDS_FAILOVER,
     REMEDY,
     Survival,
@@ -22,6 +21,14 @@ from drengine.model.storage_survival import (
     secondary_access_notes,
     survival_of,
     why_unreadable,
+)
+from drengine.runbook.types.findings import (
+    STOPS,
+    Finding,
+    Severity,
+    format_count,
+    format_names,
+    warn,
 )
 
 _RULE: Final = "backup-storage"

@@ -28,22 +28,22 @@ from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.lookup.target_keys import IF_KEY_IS_MISSING, describe_missing_version
 from drengine.actions.sql.out_of_service import recorded_databases
-from drengine.errors import AzureError
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Consumer, Database, HsmResource, Operation
-from drengine.model.consumers import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.shell import command
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR
+from drengine.estate.azure_resources import Consumer, Database, HsmResource, Operation
+from drengine.estate.consumers.key_state import Cause, KeyState
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import (
     SQL_SERVER,
     SWITCHED,
     kind_of,
     lacks_hsm_in_region,
     only_names_hsm,
 )
-from drengine.model.gather import each
-from drengine.model.key_state import Cause, KeyState
-from drengine.model.key_users import KeyUsers
-from drengine.model.resources import Change, ConsumerChange, Next
-from drengine.model.tasks import HSM_ADMINISTRATOR
-from drengine.shell import command
+from drengine.estate.recovery.missing_resources import Change, ConsumerChange, Next
 
 _PROTECTOR: Final = "/encryptionProtector/current"
 _SET_PROTECTOR: Final = "Microsoft.Sql/servers/encryptionProtector/write"

@@ -18,12 +18,25 @@ from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
+from drengine.actions.rules.regions import EXCLUDED_REGIONS
+from drengine.actions.shapes.consumer_facts import (
+    ConsumerKeys,
+    ConsumerLeft,
+    ConsumersToSwitch,
+    ConsumerToSwitch,
+    PlannedRevalidations,
+)
+from drengine.actions.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
+from drengine.actions.shapes.recovery import PlannedChanges
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, InputError
-from drengine.model.addresses import NamedHsm
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Consumer, HsmResource
-from drengine.model.consumers import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, InputError
+from drengine.common.gather import each
+from drengine.common.ids import part_of_id, region_key
+from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.estate.azure_resources import Consumer, HsmResource
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import (
     DISK_SET,
     SQL_SERVER,
     SWITCHED,
@@ -32,24 +45,11 @@ from drengine.model.consumers import (
     kind_of,
     lacks_hsm_in_region,
 )
-from drengine.model.findings import format_count, format_names, ok
-from drengine.model.follow_up import CONSUMERS
-from drengine.model.gather import each
-from drengine.model.ids import part_of_id, region_key
-from drengine.model.inventory import Inventory
-from drengine.model.key_users import KeyUsers
-from drengine.model.known_inputs import as_names
-from drengine.model.shapes.consumer_facts import (
-    ConsumerKeys,
-    ConsumerLeft,
-    ConsumersToSwitch,
-    ConsumerToSwitch,
-    PlannedRevalidations,
-)
-from drengine.model.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
-from drengine.model.shapes.recovery import PlannedChanges
-from drengine.model.tasks import ManualTask, task_id
-from drengine.rules.regions import EXCLUDED_REGIONS
+from drengine.estate.inventory import Inventory
+from drengine.estate.recovery.follow_up import CONSUMERS
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import format_count, format_names, ok
+from drengine.runbook.types.known_inputs import as_names
 
 
 async def discover_consumers(ctx: StepContext) -> PlannedConsumers:

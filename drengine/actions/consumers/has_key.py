@@ -1,4 +1,4 @@
-"""Read from Azure what `model/key_state.py` needs to say whether a consumer has its key.
+"""Read from Azure what `estate/consumers/key_state.py` needs to say whether a consumer has its key.
 
     reader = KeyStateReader.of_step(ctx)
     states = await each(reader.read_consumer, consumers)
@@ -20,9 +20,9 @@ from drengine.actions.key_use.key_users import affects_everything
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.estate.azure_resources import (
     Consumer,
     Database,
     HsmResource,
@@ -31,7 +31,16 @@ from drengine.model.cloud import (
     RoleAssignment,
     is_by_firewall,
 )
-from drengine.model.consumers import (
+from drengine.estate.consumers.database_status import list_without_server_key
+from drengine.estate.consumers.key_state import (
+    NO_OWN_ROLE,
+    ConsumerReading,
+    HsmRoster,
+    KeyState,
+    decide_key_state,
+)
+from drengine.estate.consumers.key_users import gap_text, key_and_version, key_of_role
+from drengine.estate.consumers.kinds import (
     AKS_CLUSTER,
     DISK_SET,
     KEY_CONFIRMED,
@@ -47,24 +56,15 @@ from drengine.model.consumers import (
     only_names_hsm,
     uses_shared_identity,
 )
-from drengine.model.database_status import list_without_server_key
-from drengine.model.differences.keys import why_unusable
-from drengine.model.hsm_roles import (
+from drengine.estate.differences.keys import why_unusable
+from drengine.estate.hsm.roles import (
     ADMINISTRATOR,
     BUILT_IN,
     ENCRYPTING,
     WRAPPING,
     find_key_operations,
 )
-from drengine.model.inventory import Inventory
-from drengine.model.key_state import (
-    NO_OWN_ROLE,
-    ConsumerReading,
-    HsmRoster,
-    KeyState,
-    decide_key_state,
-)
-from drengine.model.key_users import gap_text, key_and_version, key_of_role
+from drengine.estate.inventory import Inventory
 
 _FindNotOnline = Callable[[str, Sequence[Database]], list[Database]]
 

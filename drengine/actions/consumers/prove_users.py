@@ -31,27 +31,39 @@ from drengine.actions.key_use.stopped_instances import revalidate_instance_comma
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import known_lineage
 from drengine.actions.lookup.storage import try_read
+from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.databases import find_secondaries, inaccessible_before_incident
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.addresses import NamedHsm, is_on_host
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Consumer, FailoverGroup, Instance, Operation
-from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, as_consumer, kind_of
-from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
-from drengine.model.follow_up import CONSUMERS, PROTECTORS
-from drengine.model.gather import each
-from drengine.model.ids import group_of, is_same_id
-from drengine.model.inventory import InstanceEntry
-from drengine.model.key_state import Cause, HasKey, KeyState, count_with_key, format_key_count
-from drengine.model.key_users import InstanceWithKeys, KeyUsers, gap_text
-from drengine.model.missing_keys import list_without_key
-from drengine.model.outcome import LOSSES, NAMED, UNPLANNED, WRITTEN_OFF_DATABASES, Loss
-from drengine.model.shapes.groups import PlannedGroup
-from drengine.model.tasks import DATABASE_OWNER, LATE_SWITCH, UNTIL_SEARCHED, ManualTask, task_id
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import each
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.engine.state.tasks import (
+    DATABASE_OWNER,
+    LATE_SWITCH,
+    UNTIL_SEARCHED,
+    ManualTask,
+    task_id,
+)
+from drengine.estate.azure_resources import Consumer, FailoverGroup, Instance, Operation
+from drengine.estate.consumers.key_state import (
+    Cause,
+    HasKey,
+    KeyState,
+    count_with_key,
+    format_key_count,
+)
+from drengine.estate.consumers.key_users import InstanceWithKeys, KeyUsers, gap_text
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, as_consumer, kind_of
+from drengine.estate.consumers.missing_keys import list_without_key
+from drengine.estate.inventory import InstanceEntry
+from drengine.estate.recovery.follow_up import CONSUMERS, PROTECTORS
+from drengine.estate.recovery.outcome import LOSSES, NAMED, UNPLANNED, WRITTEN_OFF_DATABASES, Loss
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
 
 _RULE: Final = "users"
 _UNLINKED_ADVICE: Final = (

@@ -15,10 +15,24 @@ from drengine.actions.key_use.stopped_instances import (
     revalidate_instance_command,
 )
 from drengine.actions.task_outputs import task_outputs
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import Json
-from drengine.model.cloud import Consumer
-from drengine.model.consumers import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import Json
+from drengine.common.ids import group_of, part_of_id
+from drengine.common.shell import and_then, command
+from drengine.engine.state.run import StepStatus
+from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.consumers.database_status import is_inaccessible
+from drengine.estate.consumers.key_state import (
+    DISABLED,
+    EXPIRED,
+    NOT_VALID_YET,
+    Cause,
+    KeyState,
+    Remedy,
+)
+from drengine.estate.consumers.key_users import key_and_version
+from drengine.estate.consumers.kinds import (
     COSMOS_ACCOUNT,
     MANAGED_INSTANCE,
     MYSQL_SERVER,
@@ -30,15 +44,8 @@ from drengine.model.consumers import (
     lacks_hsm_in_region,
     uses_shared_identity,
 )
-from drengine.model.database_status import is_inaccessible
-from drengine.model.follow_up import CONSUMERS
-from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
-from drengine.model.ids import group_of, part_of_id
-from drengine.model.key_state import DISABLED, EXPIRED, NOT_VALID_YET, Cause, KeyState, Remedy
-from drengine.model.key_users import key_and_version
-from drengine.model.run import StepStatus
-from drengine.model.tasks import ManualTask, task_id
-from drengine.shell import and_then, command
+from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
+from drengine.estate.recovery.follow_up import CONSUMERS
 
 _LAST_RESORT: Final = (
     "restore the keys into an HSM with the old name (mhsm-failback), or contact Microsoft support"

@@ -34,27 +34,33 @@ from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import REVALIDATION_MS, warn_of_stopped_rotation
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, GuardError
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat, RequestKind
-from drengine.model.cloud import Consumer, InstanceKey, Operation
-from drengine.model.consumers import (
-    SQL_SERVER,
-    as_consumer,
-    change_command,
-    kind_of,
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import gather
+from drengine.common.ids import region_key
+from drengine.common.shell import command
+from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.estate.azure_error_codes import NEW_ROLE_MS
+from drengine.estate.azure_resources import Consumer, InstanceKey, Operation
+from drengine.estate.consumers.database_status import (
+    is_coming_online,
+    is_paused,
+    list_without_server_key,
 )
-from drengine.model.database_status import is_coming_online, is_paused, list_without_server_key
-from drengine.model.findings import BRIEF, block, format_count, format_names, ok, warn
-from drengine.model.follow_up import CONSUMERS
-from drengine.model.gather import gather
-from drengine.model.ids import region_key
-from drengine.model.key_state import Cause, HasKey, KeyState
-from drengine.model.key_users import key_and_version
-from drengine.model.service_codes import NEW_ROLE_MS
-from drengine.model.tasks import ManualTask, task_id
-from drengine.shell import command
+from drengine.estate.consumers.key_state import Cause, HasKey, KeyState
+from drengine.estate.consumers.key_users import key_and_version
+from drengine.estate.consumers.kinds import SQL_SERVER, as_consumer, change_command, kind_of
+from drengine.estate.recovery.follow_up import CONSUMERS
+from drengine.runbook.types.catalogue import (
+    ActionSpec,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+    RequestKind,
+)
+from drengine.runbook.types.findings import BRIEF, block, format_count, format_names, ok, warn
 
 _BUSY_STATES: Final = ("creating", "updating")
 

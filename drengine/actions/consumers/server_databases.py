@@ -8,18 +8,18 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.out_of_service import recorded_databases, why_out_of_service
-from drengine.model.cloud import Consumer, Database
-from drengine.model.consumers import SQL_SERVER
-from drengine.model.database_status import (
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.engine.state.tasks import SERVER_SETTINGS, ManualTask, task_id
+from drengine.estate.azure_resources import Consumer, Database
+from drengine.estate.consumers.database_status import (
     NOT_LISTED,
     is_inaccessible,
     is_online,
     is_routine_on_server,
 )
-from drengine.model.ids import group_of, is_same_id
-from drengine.model.inventory import Inventory
-from drengine.model.tasks import SERVER_SETTINGS, ManualTask, task_id
-from drengine.shell import command
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.inventory import Inventory
 
 
 def list_not_online(

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from drengine.actions.action import StepContext
-from drengine.model.catalogue import READ_ACCESS
-from drengine.model.key_users import key_and_version
-from drengine.model.named_servers import (
+from drengine.actions.rules.key_access import causes_of
+from drengine.common.shell import command
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.estate.consumers.key_users import key_and_version
+from drengine.estate.consumers.named_servers import (
     SQL_SERVER_SWITCH,
     SWITCH_TASK,
     lists_key,
     server_principal,
     title_of,
 )
-from drengine.model.shapes.documents import SqlServerInstance
-from drengine.model.sqlservers import PRIMARY, SECONDARY
-from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.rules.key_access import causes_of
-from drengine.shell import command
+from drengine.estate.consumers.sql_servers import PRIMARY, SECONDARY
+from drengine.estate.document_shapes import SqlServerInstance
+from drengine.runbook.types.catalogue import READ_ACCESS
 
 
 def find_former_host(ctx: StepContext, searched_host: str) -> str:

@@ -13,12 +13,12 @@ from typing import NamedTuple
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target_keys import read_target_keys
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import Consumer, InstanceKey
-from drengine.model.consumers import SQL_SERVER
-from drengine.model.gather import each
-from drengine.model.key_state import NOT_THERE
-from drengine.model.key_users import InstanceWithKeys, key_and_version
+from drengine.common.addresses import NamedHsm
+from drengine.common.gather import each
+from drengine.estate.azure_resources import Consumer, InstanceKey
+from drengine.estate.consumers.key_state import NOT_THERE
+from drengine.estate.consumers.key_users import InstanceWithKeys, key_and_version
+from drengine.estate.consumers.kinds import SQL_SERVER
 
 
 class _OlderLink(NamedTuple):

@@ -36,20 +36,24 @@ from drengine.actions.lookup.target import (
     target_hsm,
     was_sent,
 )
+from drengine.actions.rules.target import (
+    INSTEAD_OF_ADOPTING,
+    UNKNOWN_ADMINISTRATORS,
+    UNKNOWN_DOMAIN,
+)
+from drengine.actions.shapes.hsm_facts import HsmToAdopt
+from drengine.actions.shapes.placement import AbandonedHsm
 from drengine.ceremony.documents.domain import describe_domain
-from drengine.errors import DomainError, GuardError, HandedOver, InputError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import HsmResource, Operation
-from drengine.model.findings import block, ok
-from drengine.model.ids import region_key
-from drengine.model.known_inputs import domain_digest
-from drengine.model.run import StepStatus
-from drengine.model.shapes.hsm_facts import HsmToAdopt
-from drengine.model.shapes.placement import AbandonedHsm
-from drengine.model.times import is_same_time, utc_seconds
-from drengine.rules.target import INSTEAD_OF_ADOPTING, UNKNOWN_ADMINISTRATORS, UNKNOWN_DOMAIN
-from drengine.shell import command
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import DomainError, GuardError, HandedOver, InputError
+from drengine.common.ids import region_key
+from drengine.common.shell import command
+from drengine.common.times import is_same_time, utc_seconds
+from drengine.engine.state.run import StepStatus
+from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.runbook.types.catalogue import Needs, Parameter
+from drengine.runbook.types.findings import block, ok
+from drengine.runbook.types.known_inputs import domain_digest
 
 _INPUTS: Final = ("source_hsm", "target_hsm", "resource_group", "location", "storage_identity")
 

@@ -1,7 +1,7 @@
 """Continue a rebuild on an HSM that somebody else has created.
 
 The approvers of the adoption see who administers it. The engine reads the administrators again
-before each irreversible request and each switch (`engine/check_administrators`).
+before each irreversible request and each switch (`driver/check_administrators`).
 """
 
 from __future__ import annotations
@@ -40,23 +40,23 @@ from drengine.actions.lookup.target import (
     target_hsm,
     was_sent,
 )
-from drengine.errors import AzureError, DrError, GuardError, InputError
-from drengine.model.candidate import Candidate, Stage, TrustedState, network_of
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import HsmResource, Operation
-from drengine.model.findings import block, format_names, ok
-from drengine.model.ids import is_same_id, region_key
-from drengine.model.inventory import Inventory
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.lineage import predecessor_tag
-from drengine.model.shapes.hsm_facts import CandidateHsm
-from drengine.model.shapes.placement import PlannedCandidate
-from drengine.model.standby import standby_of
-from drengine.model.times import instant_ms, is_same_time
-from drengine.model.traits import Trait
-from drengine.rules.target import INSTEAD_OF_CANDIDATE
-from drengine.shell import command
+from drengine.actions.rules.target import INSTEAD_OF_CANDIDATE
+from drengine.actions.shapes.hsm_facts import CandidateHsm
+from drengine.actions.shapes.placement import PlannedCandidate
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, DrError, GuardError, InputError
+from drengine.common.ids import is_same_id, region_key
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, is_same_time
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.estate.candidate_hsm import Candidate, Stage, TrustedState, network_of
+from drengine.estate.hsm.lineage import predecessor_tag
+from drengine.estate.hsm.standby import standby_of
+from drengine.estate.inventory import Inventory
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import block, format_names, ok
 
 ADMINISTRATORS: Final = "administrators"
 """The output with the administrators that were approved, or that this run's restore has set."""

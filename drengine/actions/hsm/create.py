@@ -35,22 +35,36 @@ from drengine.actions.lookup.target import (
     require_own_target,
     target_hsm,
 )
-from drengine.errors import AzureError, GuardError, NotAuthorized
-from drengine.model.addresses import PUBLIC_ADDRESSES, firewall_range
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import HsmResource, HsmTrace, NewHsm, Operation, find_named, is_by_policy
-from drengine.model.findings import Findings, block, ok
-from drengine.model.gather import each
-from drengine.model.ids import is_same_id, region_key
-from drengine.model.inventory import Inventory
-from drengine.model.lineage import predecessor_tag
-from drengine.model.run import NOT_NEEDED
-from drengine.model.tags import ChosenTags, choose_tags
-from drengine.model.times import SAME_TIME_MS, instant_ms
-from drengine.rules.placing import exemption_command
-from drengine.rules.target import INSTEAD_OF_CANDIDATE
-from drengine.shell import command
+from drengine.actions.rules.placement import exemption_command
+from drengine.actions.rules.target import INSTEAD_OF_CANDIDATE
+from drengine.common.addresses import PUBLIC_ADDRESSES, firewall_range
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, NotAuthorized
+from drengine.common.gather import each
+from drengine.common.ids import is_same_id, region_key
+from drengine.common.shell import command
+from drengine.common.times import SAME_TIME_MS, instant_ms
+from drengine.engine.state.run import NOT_NEEDED
+from drengine.estate.azure_resources import (
+    HsmResource,
+    HsmTrace,
+    NewHsm,
+    Operation,
+    find_named,
+    is_by_policy,
+)
+from drengine.estate.hsm.lineage import predecessor_tag
+from drengine.estate.hsm.tags import ChosenTags, choose_tags
+from drengine.estate.inventory import Inventory
+from drengine.runbook.types.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+)
+from drengine.runbook.types.findings import Findings, block, ok
 
 _POLICY_ASSIGNMENT: Final = re.compile(r"/[\w./-]*/policyAssignments/[\w-]+(?:\.[\w-]+)*")
 FAILED_STATES: Final = ("failed", "deleting", "canceled", "cancelled")

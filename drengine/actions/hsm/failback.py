@@ -14,31 +14,36 @@ from typing import Any, Final
 from drengine.actions.action import DiscoverySpec, FactSpec, Kept, ReadAction, StepContext, Verified
 from drengine.actions.hsm.adopt import ADOPT, AdoptHsm
 from drengine.actions.key_use.key_users import find_users, with_roles_of
-from drengine.actions.key_use.losing import users_of_lost
 from drengine.actions.key_use.stopped_instances import stopped_task
+from drengine.actions.key_use.users_of_lost_keys import users_of_lost
 from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import RUN_TAG
+from drengine.actions.shapes.groups import PlannedFailover, PlannedGroup
+from drengine.actions.shapes.hsm_facts import FailbackTarget
+from drengine.actions.shapes.placement import OriginalHsm
+from drengine.actions.shapes.restore_facts import AffectedConsumers
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
-from drengine.errors import AzureError
-from drengine.model.addresses import NamedHsm
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import HsmResource, KeyVersion
-from drengine.model.differences.keys import VALIDITY, compare_keys
-from drengine.model.differences.roles import Role, compare_roles
-from drengine.model.findings import format_names, ok, warn
-from drengine.model.follow_up import protect_command
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of, region_key
-from drengine.model.shapes.groups import PlannedFailover, PlannedGroup
-from drengine.model.shapes.hsm_facts import FailbackTarget
-from drengine.model.shapes.placement import OriginalHsm
-from drengine.model.shapes.restore_facts import AffectedConsumers
-from drengine.model.standby import standby_of
-from drengine.model.tasks import CHECK_BEFORE_DELETION, HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.model.times import instant_ms, is_same_time
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of, region_key
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, is_same_time
+from drengine.engine.state.tasks import (
+    CHECK_BEFORE_DELETION,
+    HSM_ADMINISTRATOR,
+    ManualTask,
+    task_id,
+)
+from drengine.estate.azure_resources import HsmResource, KeyVersion
+from drengine.estate.differences.keys import VALIDITY, compare_keys
+from drengine.estate.differences.roles import Role, compare_roles
+from drengine.estate.hsm.standby import standby_of
+from drengine.estate.recovery.follow_up import protect_command
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import format_names, ok, warn
 
 _AT_ONCE: Final = 8
 """How many keys have their versions listed at once. It is low because the HSM is in production."""

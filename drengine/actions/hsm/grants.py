@@ -34,18 +34,23 @@ from drengine.actions.lookup.target import (
     subscription_of_identity,
 )
 from drengine.actions.lookup.target_keys import read_target_keys
-from drengine.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter, Permissions
-from drengine.model.cloud import Operation, OperationState, OperationStatus, RoleAssignment
-from drengine.model.database_status import is_online, is_out_of_service
-from drengine.model.findings import block, format_count, ok
-from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
-from drengine.model.ids import is_same_id
-from drengine.model.inventory import RoleEntry
-from drengine.model.known_inputs import given_object
-from drengine.model.shapes.groups import PlannedGroup
-from drengine.model.shapes.hsm_facts import BackupIdentity, RestoredRoles, RoleRow
+from drengine.actions.shapes.groups import PlannedGroup
+from drengine.actions.shapes.hsm_facts import BackupIdentity, RestoredRoles, RoleRow
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
+from drengine.common.ids import is_same_id
+from drengine.estate.azure_resources import (
+    Operation,
+    OperationState,
+    OperationStatus,
+    RoleAssignment,
+)
+from drengine.estate.consumers.database_status import is_online, is_out_of_service
+from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
+from drengine.estate.inventory import RoleEntry
+from drengine.runbook.types.catalogue import Needs, Parameter, Permissions
+from drengine.runbook.types.findings import block, format_count, ok
+from drengine.runbook.types.known_inputs import given_object
 
 MOST_ROLES: Final = 50
 MOST_ROLES_OF_A_KEY: Final = 10

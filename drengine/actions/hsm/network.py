@@ -13,30 +13,23 @@ from ipaddress import ip_network
 from shlex import quote
 from typing import Any, Final, cast
 
-from drengine.actions.action import (
-    Absent,
-    Busy,
-    Present,
-    ProbeResult,
-    StepContext,
-    Verified,
-)
+from drengine.actions.action import Absent, Busy, Present, ProbeResult, StepContext, Verified
 from drengine.actions.hsm.create import firewall
 from drengine.actions.inventory.compare_endpoints import endpoint_changes, planned_network
 from drengine.actions.lookup.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTarget
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.target import hsm_update_spec, require_own_target, target_hsm
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs
-from drengine.model.cloud import HsmResource, Operation, hsm_entry
-from drengine.model.findings import Finding, block, ok, warn
-from drengine.model.ids import group_id, region_key
-from drengine.model.inventory import HsmEntry
-from drengine.model.resources import Change, Next
-from drengine.model.run import StepStatus
-from drengine.model.shapes.network import Firewall, NetworkAcls
-from drengine.model.tasks import ManualTask
-from drengine.shell import command, group_option
+from drengine.actions.shapes.network import Firewall, NetworkAcls
+from drengine.common.canonical_json import JsonObject
+from drengine.common.ids import group_id, region_key
+from drengine.common.shell import command, group_option
+from drengine.engine.state.run import StepStatus
+from drengine.engine.state.tasks import ManualTask
+from drengine.estate.azure_resources import HsmResource, Operation, hsm_entry
+from drengine.estate.inventory import HsmEntry
+from drengine.estate.recovery.missing_resources import Change, Next
+from drengine.runbook.types.catalogue import Needs
+from drengine.runbook.types.findings import Finding, block, ok, warn
 
 _RULE: Final = "network-as-inventory"
 _DEFAULTS: Final = {"bypass": "AzureServices", "defaultAction": "Allow"}

@@ -15,16 +15,16 @@ from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.hsm.create import CREATE, requested_hsm, tags_of
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import CREATE_ACTION
+from drengine.actions.shapes.placement import PolicyDemands
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, ExpressionError, GuardError, InputError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Parameter
-from drengine.model.cloud import HsmResource, NewHsm
-from drengine.model.findings import Findings, warn
-from drengine.model.ids import group_of
-from drengine.model.shapes.placement import PolicyDemands
-from drengine.runbook.expressions import resolve
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, ExpressionError, GuardError, InputError
+from drengine.common.ids import group_of
+from drengine.estate.azure_resources import HsmResource, NewHsm
+from drengine.runbook.expressions.evaluate import resolve
 from drengine.runbook.step_values import typed_values
+from drengine.runbook.types.catalogue import Parameter
+from drengine.runbook.types.findings import Findings, warn
 
 _FROM_INPUTS: Final = {
     "name": "target_hsm",

@@ -30,32 +30,27 @@ from drengine.actions.lookup.inventory import (
 )
 from drengine.actions.lookup.planned_backup import backup_folder_of, backup_taken_at
 from drengine.actions.lookup.target import keys_of
+from drengine.actions.rules.roles import MAX_ROLES_SHOWN, removal_caution, role_name
+from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
-from drengine.errors import AzureError
-from drengine.model.candidate import describe_missing_versions, list_missing_versions
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import key_entry
-from drengine.model.consumers import MANAGED_INSTANCE, kind_of
-from drengine.model.differences.fixes import removal_command, restore_key_command
-from drengine.model.differences.keys import (
-    Attribute,
-    KeyComparison,
-    VersionId,
-    compare_keys,
-)
-from drengine.model.differences.roles import compare_roles
-from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
-from drengine.model.gather import each
-from drengine.model.hsm_roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
-from drengine.model.ids import is_same_id
-from drengine.model.inventory import InstanceEntry, Inventory, KeyEntry
-from drengine.model.known_inputs import as_names
-from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE
-from drengine.model.shapes.plan import restored_backup
-from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.rules.roles import MAX_ROLES_SHOWN, removal_caution, role_name
-from drengine.shell import command
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import is_same_id
+from drengine.common.shell import command
+from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import key_entry
+from drengine.estate.candidate_hsm import describe_missing_versions, list_missing_versions
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
+from drengine.estate.differences.fixes import removal_command, restore_key_command
+from drengine.estate.differences.keys import Attribute, KeyComparison, VersionId, compare_keys
+from drengine.estate.differences.roles import compare_roles
+from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
+from drengine.estate.inventory import InstanceEntry, Inventory, KeyEntry
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.known_inputs import as_names
 
 _AT_ONCE: Final = 16
 

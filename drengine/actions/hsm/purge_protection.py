@@ -4,21 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.actions.action import (
-    Absent,
-    Busy,
-    Present,
-    ProbeResult,
-    StepContext,
-    Verified,
-)
+from drengine.actions.action import Absent, Busy, Present, ProbeResult, StepContext, Verified
 from drengine.actions.lookup.hsm_update import PURGE_PROTECTION, UpdateTarget
 from drengine.actions.lookup.target import hsm_update_spec, require_own_target
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Irreversible, Needs
-from drengine.model.cloud import Operation
-from drengine.model.findings import block, ok
-from drengine.shell import command
+from drengine.common.canonical_json import JsonObject
+from drengine.common.shell import command
+from drengine.estate.azure_resources import Operation
+from drengine.runbook.types.catalogue import Irreversible, Needs
+from drengine.runbook.types.findings import block, ok
 
 
 class ProtectHsm(UpdateTarget):

@@ -32,21 +32,36 @@ from drengine.actions.inventory.compare_endpoints import endpoint_changes, plann
 from drengine.actions.inventory.refusals import add_remedy
 from drengine.actions.lookup.target import host_of, require_own_target, target_hsm
 from drengine.ceremony.documents.domain import inspect_restore_blob
-from drengine.errors import AzureError, DrError, GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Irreversible, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, DrError, GuardError
+from drengine.common.shell import command, group_option
+from drengine.estate.azure_resources import (
     HsmResource,
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
-from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
-from drengine.model.resources import Next, join_commands
-from drengine.model.runbook import RunClass
-from drengine.model.shapes.documents import CustodianCertificate, NewCustodians
-from drengine.shell import command, group_option
+from drengine.estate.document_shapes import CustodianCertificate, NewCustodians
+from drengine.estate.recovery.missing_resources import Next, join_commands
+from drengine.runbook.types.catalogue import (
+    ActionSpec,
+    Irreversible,
+    Needs,
+    Parameter,
+    Permissions,
+    Repeat,
+)
+from drengine.runbook.types.findings import (
+    Finding,
+    Findings,
+    block,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
+from drengine.runbook.types.runbook import RunClass
 
 if TYPE_CHECKING:
     from drengine.ceremony.session.verify import VerifiedTranscript

@@ -27,18 +27,24 @@ from drengine.actions.hsm.tenant import require_own_tenant
 from drengine.actions.inventory.compare_endpoints import planned_endpoints
 from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm, resource_group_exists
 from drengine.actions.lookup.storage import try_read
-from drengine.errors import AzureError, GuardError, InputError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import DeletedHsm, HsmResource, HsmTrace, Operation, is_by_firewall
-from drengine.model.endpoints import GROUP_ID
-from drengine.model.findings import Finding, block, ok, warn
-from drengine.model.ids import group_of, is_same_id, part_of_id
-from drengine.model.runbook import RunClass
-from drengine.model.shapes.hsm_facts import HsmToUndelete
-from drengine.model.shapes.placement import PlannedUndelete
-from drengine.model.times import HOUR_MS, instant_ms, utc_text
-from drengine.shell import command, subscription_option
+from drengine.actions.shapes.hsm_facts import HsmToUndelete
+from drengine.actions.shapes.placement import PlannedUndelete
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, InputError
+from drengine.common.ids import group_of, is_same_id, part_of_id
+from drengine.common.shell import command, subscription_option
+from drengine.common.times import HOUR_MS, instant_ms, utc_text
+from drengine.estate.azure_resources import (
+    DeletedHsm,
+    HsmResource,
+    HsmTrace,
+    Operation,
+    is_by_firewall,
+)
+from drengine.estate.hsm.private_endpoints import GROUP_ID
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.runbook.types.findings import Finding, block, ok, warn
+from drengine.runbook.types.runbook import RunClass
 
 _NOT_FOUND: Final = "is neither alive nor soft-deleted in any subscription that you can read"
 _REBUILD_ADVICE: Final = (

@@ -16,15 +16,20 @@ from drengine.actions.inventory.read_endpoints import (
 )
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
+from drengine.actions.shapes.network import NO_NETWORK, PlannedNetwork
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError
-from drengine.model.cloud import HsmResource
-from drengine.model.endpoints import Endpoint, count_free_addresses, is_same_network, subnet_in
-from drengine.model.gather import each
-from drengine.model.ids import group_of, is_same_id
-from drengine.model.resources import Change, Next
-from drengine.model.shapes.network import NO_NETWORK, PlannedNetwork
-from drengine.shell import command
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.estate.azure_resources import HsmResource
+from drengine.estate.hsm.private_endpoints import (
+    Endpoint,
+    count_free_addresses,
+    is_same_network,
+    subnet_in,
+)
+from drengine.estate.recovery.missing_resources import Change, Next
 
 TEAM: Final = "network team"
 GIVEN_UP: Final = "given_up"

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError
-from drengine.model.endpoints import GONE, Endpoint, connection_in, zone_name
-from drengine.model.gather import each
-from drengine.model.key_users import gap_text
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.estate.consumers.key_users import gap_text
+from drengine.estate.hsm.private_endpoints import GONE, Endpoint, connection_in, zone_name
 
 _ZONES: Final = "Microsoft.Network/privateDnsZones"
 

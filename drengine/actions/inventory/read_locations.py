@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from drengine.azure.ports import Subscription
-from drengine.errors import AzureError
-from drengine.model.azure_actions import find_missing_actions
-from drengine.model.backup_folders import recorded_container
-from drengine.model.cloud import ManagedIdentity
-from drengine.model.gather import each
-from drengine.model.ids import group_of, part_of_id
-from drengine.model.inventory import IdentityEntry, Inventory, LocationsEntry, objects_in
-from drengine.model.region_needs import surviving_resources
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import group_of, part_of_id
+from drengine.estate.azure_permissions import find_missing_actions
+from drengine.estate.azure_resources import ManagedIdentity
+from drengine.estate.backup_folders import recorded_container
+from drengine.estate.differences.failover_needs import surviving_resources
+from drengine.estate.inventory import IdentityEntry, Inventory, LocationsEntry, objects_in
 
 T = TypeVar("T")
 

@@ -11,17 +11,17 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.backup_folders import account_of
-from drengine.model.canonical import encode
-from drengine.model.cloud import Database, Instance
-from drengine.model.database_status import is_inaccessible
-from drengine.model.extensions import AzureRole, DiagnosticSetting, Lock
-from drengine.model.findings import format_names
-from drengine.model.gather import each
-from drengine.model.inventory import BackupAccountEntry, ExtensionEntry, Inventory, RetentionEntry
-from drengine.model.keep_known import path_of
-from drengine.model.key_users import Notes, note_failure
+from drengine.common.canonical_json import encode
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import each
+from drengine.estate.azure_resources import Database, Instance
+from drengine.estate.backup_folders import account_of
+from drengine.estate.complete_inventory import path_of
+from drengine.estate.consumers.database_status import is_inaccessible
+from drengine.estate.consumers.key_users import Notes, note_failure
+from drengine.estate.hsm.settings import AzureRole, DiagnosticSetting, Lock
+from drengine.estate.inventory import BackupAccountEntry, ExtensionEntry, Inventory, RetentionEntry
+from drengine.runbook.types.findings import format_names
 
 _Kind = type[DiagnosticSetting] | type[AzureRole] | type[Lock]
 

@@ -32,7 +32,7 @@ from drengine.actions.key_use.key_users import (
     instances_path,
     without_key_use,
 )
-from drengine.actions.key_use.losing import list_stranded
+from drengine.actions.key_use.users_of_lost_keys import list_stranded
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA, WHERE_IT_IS_LOST
 from drengine.actions.lookup.storage import (
     archive_facts,
@@ -41,15 +41,13 @@ from drengine.actions.lookup.storage import (
     listing_facts,
 )
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError, InputError, NotAuthorized
-from drengine.model.addresses import NamedHsm, is_on_host
-from drengine.model.backup_folders import (
-    BACKUP_CONTAINER,
-    folder_prefix,
-    is_folder_of,
-)
-from drengine.model.canonical import encode
-from drengine.model.cloud import (
+from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.canonical_json import encode
+from drengine.common.errors import AzureError, InputError, NotAuthorized
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of, part_of_id, region_key
+from drengine.common.times import instant_ms
+from drengine.estate.azure_resources import (
     Consumer,
     HsmResource,
     Instance,
@@ -62,14 +60,30 @@ from drengine.model.cloud import (
     key_entry,
     role_entry,
 )
-from drengine.model.consumers import SQL_SERVER, SWITCHED, as_consumer, consumer_entry
-from drengine.model.database_status import is_online
-from drengine.model.differences.keys import public_digest
-from drengine.model.endpoints import GONE, Endpoint, endpoint_entry
-from drengine.model.gather import each, gather
-from drengine.model.handover import find_differences
-from drengine.model.ids import group_of, part_of_id, region_key
-from drengine.model.inventory import (
+from drengine.estate.backup_folders import BACKUP_CONTAINER, folder_prefix, is_folder_of
+from drengine.estate.complete_inventory import keep_known, path_of
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.key_users import (
+    GAP_SUBJECTS,
+    PRINCIPAL_GAPS,
+    InstanceWithKeys,
+    KeyUsers,
+    Notes,
+    StoppedInstance,
+    gap_subject,
+    gap_text,
+    key_and_version,
+    note_failure,
+)
+from drengine.estate.consumers.kinds import SQL_SERVER, SWITCHED, as_consumer, consumer_entry
+from drengine.estate.consumers.named_servers import server_entries
+from drengine.estate.differences.handover import find_differences
+from drengine.estate.differences.keys import public_digest
+from drengine.estate.differences.replacement import with_keys_found
+from drengine.estate.hsm.lineage import LINEAGE, lineage_of, lineage_of_tags
+from drengine.estate.hsm.private_endpoints import GONE, Endpoint, endpoint_entry
+from drengine.estate.hsm.standby import StandbyState, standby_entries, standby_of
+from drengine.estate.inventory import (
     BackupEntry,
     CanaryEntry,
     ConsumerEntry,
@@ -85,26 +99,8 @@ from drengine.model.inventory import (
     SecurityDomainEntry,
     StandbyEntry,
 )
-from drengine.model.keep_known import keep_known, path_of
-from drengine.model.key_users import (
-    GAP_SUBJECTS,
-    PRINCIPAL_GAPS,
-    InstanceWithKeys,
-    KeyUsers,
-    Notes,
-    StoppedInstance,
-    gap_subject,
-    gap_text,
-    key_and_version,
-    note_failure,
-)
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.lineage import LINEAGE, lineage_of, lineage_of_tags
-from drengine.model.named_servers import server_entries
-from drengine.model.plan import CloudIdentity
-from drengine.model.replacement import with_keys_found
-from drengine.model.standby import StandbyState, standby_entries, standby_of
-from drengine.model.times import instant_ms
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.plan import CloudIdentity
 
 _AT_ONCE: Final = 16
 _BACKUPS_LISTED: Final = 50

@@ -5,20 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from drengine.actions.action import (
-    StepContext,
-)
+from drengine.actions.action import StepContext
+from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, GuardError
-from drengine.model.catalogue import READ_ROLES
-from drengine.model.cloud import (
-    FailoverGroup,
-    Instance,
-    InstanceKey,
-)
-from drengine.model.inventory import InstanceEntry
-from drengine.model.shapes.groups import GroupMember, PlannedGroup
-from drengine.shell import command
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.shell import command
+from drengine.estate.azure_resources import FailoverGroup, Instance, InstanceKey
+from drengine.estate.inventory import InstanceEntry
+from drengine.runbook.types.catalogue import READ_ROLES
 
 PRIMARY, SECONDARY = "Primary", "Secondary"
 _ROLES: Final = (PRIMARY.lower(), SECONDARY.lower())

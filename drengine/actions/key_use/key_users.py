@@ -15,21 +15,13 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import as_instance, is_among, read_keys_if_exists
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError, NoResponse
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import Consumer, Instance, RoleAssignment
-from drengine.model.consumers import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consumer
-from drengine.model.gather import each, gather, read_subscriptions
-from drengine.model.hsm_roles import BUILT_IN, allows_key_use
-from drengine.model.ids import is_same_id, part_of_id
-from drengine.model.inventory import (
-    InstanceEntry,
-    InstanceKeyEntry,
-    Inventory,
-    ProtectorEntry,
-    ResourceEntry,
-)
-from drengine.model.key_users import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, NoResponse
+from drengine.common.gather import each, gather, read_subscriptions
+from drengine.common.ids import is_same_id, part_of_id
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import Consumer, Instance, RoleAssignment
+from drengine.estate.consumers.key_users import (
     InstanceWithKeys,
     KeyUsers,
     ListedResource,
@@ -38,9 +30,17 @@ from drengine.model.key_users import (
     list_path,
     principal_of,
 )
-from drengine.model.plan import CloudIdentity
-from drengine.model.stopped import STARTING, likely_protector
-from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consumer
+from drengine.estate.hsm.roles import BUILT_IN, allows_key_use
+from drengine.estate.inventory import (
+    InstanceEntry,
+    InstanceKeyEntry,
+    Inventory,
+    ProtectorEntry,
+    ResourceEntry,
+)
+from drengine.estate.stopped_consumers import STARTING, likely_protector
+from drengine.runbook.types.plan import CloudIdentity
 
 _THROTTLED: Final = 429
 MANY_INSTANCES: Final = 250

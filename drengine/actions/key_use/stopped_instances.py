@@ -5,16 +5,16 @@ from __future__ import annotations
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.target import kid_on
-from drengine.errors import AzureError, InputError
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import Consumer
-from drengine.model.consumers import MANAGED_INSTANCE, change_command
-from drengine.model.gather import each
-from drengine.model.ids import part_of_id
-from drengine.model.key_state import Remedy
-from drengine.model.stopped import start_command
-from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, InputError
+from drengine.common.gather import each
+from drengine.common.ids import part_of_id
+from drengine.common.shell import command
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.consumers.key_state import Remedy
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, change_command
+from drengine.estate.stopped_consumers import start_command
 
 
 def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:

@@ -13,11 +13,11 @@ from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
-from drengine.actions.key_use.losing import RetiringVersions
-from drengine.model.cloud import Database, InstanceKey
-from drengine.model.gather import each
-from drengine.model.key_users import key_and_version
-from drengine.model.shapes.retiring import KeyLink, Outage, PlannedRetirement
+from drengine.actions.key_use.users_of_lost_keys import RetiringVersions
+from drengine.actions.shapes.retiring import KeyLink, Outage, PlannedRetirement
+from drengine.common.gather import each
+from drengine.estate.azure_resources import Database, InstanceKey
+from drengine.estate.consumers.key_users import key_and_version
 
 DISABLE_ACTION: Final = "key.disable"
 UNRELATED: Final = "unrelated_outages"

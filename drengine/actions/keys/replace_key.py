@@ -16,15 +16,28 @@ from drengine.actions.action import (
     Verified,
     probe_recorded_operation,
 )
-from drengine.actions.backups.living import read_existing_hsm
+from drengine.actions.backups.restore_in_place import read_existing_hsm
 from drengine.actions.key_use.instances import PRIMARY, SECONDARY, roles_for_writes, short_name
-from drengine.actions.key_use.losing import RetiringVersions
-from drengine.actions.keys.retiring import choose_new_version, observe_use, read_properties
+from drengine.actions.key_use.users_of_lost_keys import RetiringVersions
+from drengine.actions.keys.plan_retirement import choose_new_version, observe_use, read_properties
 from drengine.actions.lookup.target import instance_key_name
+from drengine.actions.rules.new_keys import warn_if_weaker
 from drengine.actions.sql.protectors import GROUP_INPUT, warn_of_stopped_rotation
-from drengine.errors import GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError
+from drengine.common.gather import each
+from drengine.common.shell import command, new_version_command
+from drengine.common.times import utc_seconds
+from drengine.estate.azure_resources import (
+    LARGEST_AES_BITS,
+    REPLICATED_MS,
+    KeyVersion,
+    Operation,
+    expiry_after,
+    expiry_text,
+)
+from drengine.estate.hsm.key_properties import KeyReplacement
+from drengine.runbook.types.catalogue import (
     NEW_KEY_VERSION,
     ActionSpec,
     Needs,
@@ -33,20 +46,7 @@ from drengine.model.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.model.cloud import (
-    LARGEST_AES_BITS,
-    REPLICATED_MS,
-    KeyVersion,
-    Operation,
-    expiry_after,
-    expiry_text,
-)
-from drengine.model.findings import Findings, block, ok
-from drengine.model.gather import each
-from drengine.model.key_properties import KeyReplacement
-from drengine.model.times import utc_seconds
-from drengine.rules.new_keys import warn_if_weaker
-from drengine.shell import command, new_version_command
+from drengine.runbook.types.findings import Findings, block, ok
 
 _STAYS: Final = "databases may be encrypted with the new version already"
 _VERSION: Final = "version"

@@ -28,25 +28,35 @@ from drengine.actions.action import (
 )
 from drengine.actions.key_use.instances import read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users, gap_task
-from drengine.actions.key_use.losing import RetiringVersions, consumers_of, instances_needing
+from drengine.actions.key_use.users_of_lost_keys import (
+    RetiringVersions,
+    consumers_of,
+    instances_needing,
+)
 from drengine.actions.keys.outages import (
     DISABLE_ACTION,
     UNRELATED,
     find_unrelated_outages,
     recorded_outages,
 )
-from drengine.actions.keys.retiring import (
+from drengine.actions.keys.plan_retirement import (
     find_consumers_without_key,
     find_current_users,
     observe_gaps,
 )
 from drengine.actions.lookup.target import quick_spec
+from drengine.actions.shapes.retiring import KeyLink, RetiringOnStandby
 from drengine.actions.sql.protectors import link_spec
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.gather import AT_ONCE, each, send_each
+from drengine.common.shell import command
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
+from drengine.estate.recovery.read_tasks import tasks_in
+from drengine.runbook.types.catalogue import (
     ActionSpec,
     Irreversible,
     Needs,
@@ -55,13 +65,7 @@ from drengine.model.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.model.cloud import Operation, OperationState, OperationStatus
-from drengine.model.findings import Findings, block, format_count, format_names, ok, warn
-from drengine.model.gather import AT_ONCE, each, send_each
-from drengine.model.read_tasks import tasks_in
-from drengine.model.shapes.retiring import KeyLink, RetiringOnStandby
-from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.shell import command
+from drengine.runbook.types.findings import Findings, block, format_count, format_names, ok, warn
 
 _LOG_DELAY_MS: Final = 20 * 60_000
 """Entries usually reach the activity log within this time. Source: "Log data ingestion time"."""

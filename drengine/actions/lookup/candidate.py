@@ -7,13 +7,18 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
+from drengine.actions.shapes.placement import MissingVersion
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.candidate import Candidate, Stage, administrators_among, list_missing_versions
-from drengine.model.cloud import HsmResource, OperationState, RoleAssignment
-from drengine.model.gather import each
-from drengine.model.inventory import Inventory
-from drengine.model.shapes.placement import MissingVersion
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import each
+from drengine.estate.azure_resources import HsmResource, OperationState, RoleAssignment
+from drengine.estate.candidate_hsm import (
+    Candidate,
+    Stage,
+    administrators_among,
+    list_missing_versions,
+)
+from drengine.estate.inventory import Inventory
 
 _AT_ONCE: Final = 16
 

@@ -6,11 +6,11 @@ import asyncio
 from typing import Final
 
 from drengine.actions.action import StepContext
+from drengine.actions.shapes.hsm_facts import SoftDeletion
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError
-from drengine.model.cloud import DeletedHsm, HsmTrace
-from drengine.model.ids import group_id, is_same_id, part_of_id
-from drengine.model.shapes.hsm_facts import SoftDeletion
+from drengine.common.errors import AzureError
+from drengine.common.ids import group_id, is_same_id, part_of_id
+from drengine.estate.azure_resources import DeletedHsm, HsmTrace
 
 TIMEOUT_SECONDS: Final = 30.0
 """How long an HSM or a container may take to respond."""

@@ -15,11 +15,11 @@ from typing import Any, ClassVar, Final
 from drengine.actions.action import Action, StepContext, Verified
 from drengine.actions.lookup.target import target_hsm
 from drengine.actions.task_outputs import task_outputs
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import HsmResource
-from drengine.model.findings import warn
-from drengine.model.read_tasks import tasks_in
-from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.common.canonical_json import JsonObject
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import HsmResource
+from drengine.estate.recovery.read_tasks import tasks_in
+from drengine.runbook.types.findings import warn
 
 FIREWALL: Final = "firewall"
 PUBLIC_ACCESS: Final = "public network access"

@@ -8,11 +8,11 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import Objects, StepContext
 from drengine.actions.lookup.planned_backup import backup_taken_at
-from drengine.errors import InputError, InputFileError
-from drengine.model.canonical import JsonObject, decode
-from drengine.model.ids import region_key
-from drengine.model.inventory import Inventory
-from drengine.model.times import instant_ms, typed_ms, utc_text
+from drengine.common.canonical_json import JsonObject, decode
+from drengine.common.errors import InputError, InputFileError
+from drengine.common.ids import region_key
+from drengine.common.times import instant_ms, typed_ms, utc_text
+from drengine.estate.inventory import Inventory
 
 WHERE_IT_IS_LOST: Final = (
     "If the HSM is already lost, look for an earlier inventory: with its backups, in evidence"

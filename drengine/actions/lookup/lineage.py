@@ -15,16 +15,19 @@ from urllib.parse import urlsplit
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
+from drengine.actions.shapes.recovery import EarlierLoss
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, InputFileError, JournalDamaged
-from drengine.model.addresses import NamedHsm
-from drengine.model.backup_folders import folder_prefix, folder_time_ms, is_folder_of
-from drengine.model.cloud import Consumer, InstanceKey, StorageTarget
-from drengine.model.consumers import MANAGED_INSTANCE, SQL_SERVER, kind_of
-from drengine.model.gather import each, gather
-from drengine.model.inventory import Inventory
-from drengine.model.key_users import KeyUsers
-from drengine.model.lineage import (
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, InputFileError, JournalDamaged
+from drengine.common.gather import each, gather
+from drengine.common.times import instant_ms
+from drengine.engine.state.run import StepState
+from drengine.estate.azure_resources import Consumer, InstanceKey, StorageTarget
+from drengine.estate.backup_folders import folder_prefix, folder_time_ms, is_folder_of
+from drengine.estate.backup_shapes import EmptyBackupSigns
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, kind_of
+from drengine.estate.hsm.lineage import (
     Backups,
     Lineage,
     Relative,
@@ -33,10 +36,7 @@ from drengine.model.lineage import (
     lineage_of_tags,
     succession,
 )
-from drengine.model.run import StepState
-from drengine.model.shapes.backup import EmptyBackupSigns
-from drengine.model.shapes.recovery import EarlierLoss
-from drengine.model.times import instant_ms
+from drengine.estate.inventory import Inventory
 
 _RESTORE_ACTIONS: Final = ("hsm.restore", "living.restore", "standby.refresh")
 _MARK_ACTION: Final = "standby.mark"

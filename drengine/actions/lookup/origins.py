@@ -13,13 +13,13 @@ from typing import Any, Final
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.planned_backup import backup_folder_of
+from drengine.actions.shapes.plan import Discovered
+from drengine.actions.shapes.restore_facts import BackupOrigin, DomainOrigin
 from drengine.ceremony.domain_file import split_reference
-from drengine.model.backup_folders import recorded_folders
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.inventory import Inventory
-from drengine.model.shapes.documents import DomainFileDate
-from drengine.model.shapes.plan import Discovered
-from drengine.model.shapes.restore_facts import BackupOrigin, DomainOrigin
+from drengine.estate.backup_folders import recorded_folders
+from drengine.estate.document_shapes import DomainFileDate
+from drengine.estate.inventory import Inventory
+from drengine.runbook.types.catalogue import Needs, Parameter
 
 
 def read_modified_ms(path: str) -> int | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from drengine.actions.action import StepContext
-from drengine.model.shapes.plan import restored_backup
+from drengine.actions.shapes.plan import restored_backup
 
 
 def backup_taken_at(ctx: StepContext) -> str:

@@ -10,17 +10,17 @@ from drengine.actions.lookup.find_hsm import find_hsm, responds
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import earlier_inventory
 from drengine.azure.ports import Cloud, HsmData
-from drengine.errors import AzureError
-from drengine.model.cloud import DeletedHsm, HsmResource, HsmTrace, hsm_entry, key_entry
-from drengine.model.differences.keys import compare_keys
-from drengine.model.differences.replaced import Replaced, judge_replacement
-from drengine.model.gather import each
-from drengine.model.inventory import Inventory, KeyEntry
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.known_inputs import given_object
-from drengine.model.lineage import Since, lineage_of, lineage_of_tags
-from drengine.model.replacement import ReplacementHsm
-from drengine.model.times import instant_ms, is_same_time, utc_seconds
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.times import instant_ms, is_same_time, utc_seconds
+from drengine.estate.azure_resources import DeletedHsm, HsmResource, HsmTrace, hsm_entry, key_entry
+from drengine.estate.differences.keys import compare_keys
+from drengine.estate.differences.replaced import Replaced, judge_replacement
+from drengine.estate.differences.replacement import ReplacementHsm
+from drengine.estate.hsm.lineage import Since, lineage_of, lineage_of_tags
+from drengine.estate.inventory import Inventory, KeyEntry
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.known_inputs import given_object
 
 _AT_ONCE: Final = 8
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import kid_on
-from drengine.errors import InputError
-from drengine.model.catalogue import READ_ROLES
-from drengine.shell import command, subscription_option
+from drengine.common.errors import InputError
+from drengine.common.shell import command, subscription_option
+from drengine.runbook.types.catalogue import READ_ROLES
 
 
 def members_of(ctx: StepContext) -> Iterator[Mapping[str, Any]]:

@@ -15,19 +15,19 @@ from urllib.parse import parse_qsl
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.lookup.target import subscription_of_identity
+from drengine.actions.shapes.restore_facts import FolderListing
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, Waiting
-from drengine.model.backup_folders import UNLISTED, account_of, folder_time_ms, is_secondary
-from drengine.model.canonical import digest
-from drengine.model.catalogue import Needs
-from drengine.model.cloud import BlobItem, StorageAccount, StorageTarget
-from drengine.model.ids import region_key
-from drengine.model.runbook import RunClass
-from drengine.model.secret import USER_DELEGATION, Secret
-from drengine.model.shapes.backup import BackupListing, PlannedBackup
-from drengine.model.shapes.restore_facts import FolderListing
-from drengine.model.times import DAY_MS, HOUR_MS, utc_seconds, utc_text
-from drengine.shell import command
+from drengine.common.canonical_json import digest
+from drengine.common.errors import AzureError, Waiting
+from drengine.common.ids import region_key
+from drengine.common.secret import USER_DELEGATION, Secret
+from drengine.common.shell import command
+from drengine.common.times import DAY_MS, HOUR_MS, utc_seconds, utc_text
+from drengine.estate.azure_resources import BlobItem, StorageAccount, StorageTarget
+from drengine.estate.backup_folders import UNLISTED, account_of, folder_time_ms, is_secondary
+from drengine.estate.backup_shapes import BackupListing, PlannedBackup
+from drengine.runbook.types.catalogue import Needs
+from drengine.runbook.types.runbook import RunClass
 
 BACKUP_RIGHTS = "crdw"
 """What the HSM needs to write a backup, by Azure's guide to disaster recovery."""

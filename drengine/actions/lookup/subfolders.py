@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, InputError
-from drengine.model.backup_folders import copy_command, folder_time_ms, split_container
-from drengine.model.cloud import StorageTarget
-from drengine.model.lineage import Lineage, backups_for
+from drengine.common.errors import AzureError, InputError
+from drengine.estate.azure_resources import StorageTarget
+from drengine.estate.backup_folders import copy_command, folder_time_ms, split_container
+from drengine.estate.hsm.lineage import Lineage, backups_for
 
 SEARCH_SECONDS: Final = 15.0
 _MAX_LISTINGS: Final = 20

@@ -12,14 +12,14 @@ from typing import Any, Final, TypeGuard
 from urllib.parse import urlsplit
 
 from drengine.actions.action import StepContext
-from drengine.errors import GuardError, HandedOver, InputError
-from drengine.model.addresses import NamedHsm
-from drengine.model.catalogue import ActionSpec, Permissions, Repeat
-from drengine.model.cloud import HsmResource
-from drengine.model.ids import RunId, is_same_id
-from drengine.model.run import StepState
-from drengine.model.times import instant_ms, is_same_time
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import GuardError, HandedOver, InputError
+from drengine.common.ids import RunId, is_same_id
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, is_same_time
+from drengine.engine.state.run import StepState
+from drengine.estate.azure_resources import HsmResource
+from drengine.runbook.types.catalogue import ActionSpec, Permissions, Repeat
 
 RUN_TAG = "drengine-run"
 """The tag by which a run recognises the HSM that it created."""

@@ -13,15 +13,15 @@ from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import key_parts, kid_on
-from drengine.errors import AzureError, GuardError, NotAuthorized
-from drengine.model.addresses import NamedHsm
-from drengine.model.cloud import SQL_KEY_BITS, KeyVersion, expiry_text
-from drengine.model.differences import fixes
-from drengine.model.differences.keys import why_unusable
-from drengine.model.gather import each
-from drengine.model.key_state import DISABLED, EXPIRED, NOT_THERE, NOT_VALID_YET
-from drengine.model.traits import Trait
-from drengine.shell import command, new_version_command
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError, GuardError, NotAuthorized
+from drengine.common.gather import each
+from drengine.common.shell import command, new_version_command
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import SQL_KEY_BITS, KeyVersion, expiry_text
+from drengine.estate.consumers.key_state import DISABLED, EXPIRED, NOT_THERE, NOT_VALID_YET
+from drengine.estate.differences import fixes
+from drengine.estate.differences.keys import why_unusable
 
 IF_KEY_IS_MISSING: Final = (
     "only a backup that has this key version can give the key back, so back up the lost HSM if it"

@@ -27,8 +27,7 @@ from drengine.actions.action import (
     Verified,
     probe_recorded_operation,
 )
-from drengine.actions.backups.living import read_existing_hsm
-from drengine.actions.drills.rehearsal import prove_key
+from drengine.actions.backups.restore_in_place import read_existing_hsm
 from drengine.actions.hsm.create import FAILED_STATES, READY_STATES
 from drengine.actions.hsm.prove_restore import KEYS
 from drengine.actions.lookup.find_hsm import responds
@@ -36,25 +35,26 @@ from drengine.actions.lookup.hsm_update import REGIONS, UpdateHsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import host_of
+from drengine.actions.rehearsal.prove_rehearsal import prove_key
+from drengine.actions.rules.regions import EXCLUDED_REGIONS, extendable
+from drengine.actions.shapes.region_facts import RegionExtension
+from drengine.actions.shapes.regions import SecondRegion
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import REPLICATED_MS, HsmResource, Operation, find_named
-from drengine.model.differences.serving import SERVING
-from drengine.model.findings import Finding, Severity, block, format_names, ok, warn
-from drengine.model.gather import each
-from drengine.model.ids import region_key
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.known_inputs import KnownValues
-from drengine.model.resources import Change, Next
-from drengine.model.run import PROVED_BY_USE, StepStatus
-from drengine.model.shapes.region_facts import RegionExtension
-from drengine.model.shapes.regions import SecondRegion
-from drengine.model.standby import MONTHLY_COST
-from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.rules.regions import EXCLUDED_REGIONS, extendable
-from drengine.shell import command, group_option
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import each
+from drengine.common.ids import region_key
+from drengine.common.shell import command, group_option
+from drengine.engine.state.run import PROVED_BY_USE, StepStatus
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import REPLICATED_MS, HsmResource, Operation, find_named
+from drengine.estate.differences.serving import SERVING
+from drengine.estate.hsm.standby import MONTHLY_COST
+from drengine.estate.recovery.missing_resources import Change, Next
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
+from drengine.runbook.types.findings import Finding, Severity, block, format_names, ok, warn
+from drengine.runbook.types.known_inputs import KnownValues
 
 _AT_ONCE: Final = 4
 _AGAIN_MS: Final = 30_000

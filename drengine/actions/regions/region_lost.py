@@ -10,19 +10,24 @@ from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.shapes.groups import (
+    GroupMember,
+    PlannedGroup,
+    RegionFailover,
+    StoppedInstance,
+)
+from drengine.actions.shapes.region_facts import GroupFailover, LostWithRegion
+from drengine.actions.shapes.regions import RegionLoss
 from drengine.actions.sql.fail_over import is_in_sync, is_primary, read_group_in_region
-from drengine.errors import AzureError
-from drengine.model.addresses import NamedHsm
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import FailoverGroup
-from drengine.model.differences.serving import serving_regions
-from drengine.model.gather import each
-from drengine.model.geo_restore import without_geo_backups
-from drengine.model.ids import region_key
-from drengine.model.known_estate import IndexedHsm, RecordedHsm
-from drengine.model.shapes.groups import GroupMember, PlannedGroup, RegionFailover, StoppedInstance
-from drengine.model.shapes.region_facts import GroupFailover, LostWithRegion
-from drengine.model.shapes.regions import RegionLoss
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import region_key
+from drengine.estate.azure_resources import FailoverGroup
+from drengine.estate.consumers.geo_restore import without_geo_backups
+from drengine.estate.differences.serving import serving_regions
+from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
+from drengine.runbook.types.catalogue import Needs, Parameter
 
 
 def _is_in(region: str, member: GroupMember | StoppedInstance) -> bool:

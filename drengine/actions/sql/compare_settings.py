@@ -27,21 +27,13 @@ from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.group_history import INSTANCE_ID
 from drengine.actions.sql.lost_copies import link_command
 from drengine.actions.sql.out_of_service import why_out_of_service
-from drengine.errors import AzureError
-from drengine.model.cloud import Database, FailoverGroup, Instance, Operation, Protector
-from drengine.model.database_status import is_online
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of, is_same_id
-from drengine.model.inventory import (
-    DatabaseEntry,
-    FailoverGroupEntry,
-    InstanceEntry,
-    ProtectorEntry,
-    RetentionEntry,
-    objects_in,
-)
-from drengine.model.resources import Change, ConsumerChange, Next
-from drengine.model.retention import (
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.estate.azure_resources import Database, FailoverGroup, Instance, Operation, Protector
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.retention import (
     DEFAULT,
     EVERY,
     lengthen_retention,
@@ -49,7 +41,15 @@ from drengine.model.retention import (
     recorded_retention,
     unknown_periods,
 )
-from drengine.shell import command
+from drengine.estate.inventory import (
+    DatabaseEntry,
+    FailoverGroupEntry,
+    InstanceEntry,
+    ProtectorEntry,
+    RetentionEntry,
+    objects_in,
+)
+from drengine.estate.recovery.missing_resources import Change, ConsumerChange, Next
 
 Tags = Mapping[str, Mapping[str, str]]
 """Resource id -> its tags."""

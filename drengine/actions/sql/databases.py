@@ -34,6 +34,7 @@ from drengine.actions.lookup.step_instance import member_of
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import key_parts, keys_of
 from drengine.actions.lookup.target_keys import TargetKeys
+from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.group_history import fail_back_hint, former_roles
 from drengine.actions.sql.lost_settings import databases_without_history, lost_listener
 from drengine.actions.sql.protectors import (
@@ -46,27 +47,26 @@ from drengine.actions.sql.protectors import (
     start_revalidation,
 )
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, GuardError, Waiting
-from drengine.model.addresses import NamedHsm
-from drengine.model.auto_heal import earliest_deadline_ms, latest_deadline_ms
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Permissions, Repeat
-from drengine.model.cloud import KeyLoss, Operation, OperationState, OperationStatus
-from drengine.model.database_status import is_inaccessible, is_online
-from drengine.model.findings import Finding, block, format_count, format_names, ok, warn
-from drengine.model.follow_up import ALL_KNOWN, FAILOVER_GROUPS, protect_command
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of
-from drengine.model.keep_known import last_read_at
-from drengine.model.key_state import NOT_THERE
-from drengine.model.known_inputs import given_object
-from drengine.model.listeners import LostListener, listener_outputs
-from drengine.model.outcome import LOSSES, Loss
-from drengine.model.shapes.groups import PlannedGroup
-from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.model.times import DAY_MS, instant_ms, utc_text
-from drengine.model.traits import Trait
-from drengine.shell import command
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, Waiting
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of
+from drengine.common.shell import command
+from drengine.common.times import DAY_MS, instant_ms, utc_text
+from drengine.common.traits import Trait
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.estate.azure_resources import KeyLoss, Operation, OperationState, OperationStatus
+from drengine.estate.complete_inventory import last_read_at
+from drengine.estate.consumers.auto_heal import earliest_deadline_ms, latest_deadline_ms
+from drengine.estate.consumers.database_status import is_inaccessible, is_online
+from drengine.estate.consumers.key_state import NOT_THERE
+from drengine.estate.consumers.listeners import LostListener, listener_outputs
+from drengine.estate.recovery.follow_up import ALL_KNOWN, FAILOVER_GROUPS, protect_command
+from drengine.estate.recovery.outcome import LOSSES, Loss
+from drengine.runbook.types.catalogue import ActionSpec, Permissions, Repeat
+from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.known_inputs import given_object
 
 _LOST_WHEN_LATE: Final = ManualTask(
     task_id("late-heal"),

@@ -23,10 +23,19 @@ from drengine.actions.action import (
 )
 from drengine.actions.key_use.instances import PRIMARY, as_instance, short_name
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.sql.protectors import GROUP_INPUT, list_backups_command
-from drengine.errors import AzureError, GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import each
+from drengine.common.ids import region_key
+from drengine.common.shell import command
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import FailoverGroup, Operation, OperationState
+from drengine.estate.consumers.geo_restore import without_geo_backups
+from drengine.estate.consumers.missing_keys import member_ids
+from drengine.estate.differences.serving import Replication, judge_replication
+from drengine.runbook.types.catalogue import (
     ActionSpec,
     Irreversible,
     Parameter,
@@ -34,16 +43,7 @@ from drengine.model.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.model.cloud import FailoverGroup, Operation, OperationState
-from drengine.model.differences.serving import Replication, judge_replication
-from drengine.model.findings import block, ok
-from drengine.model.gather import each
-from drengine.model.geo_restore import without_geo_backups
-from drengine.model.ids import region_key
-from drengine.model.missing_keys import member_ids
-from drengine.model.shapes.groups import GroupMember, PlannedGroup
-from drengine.model.traits import Trait
-from drengine.shell import command
+from drengine.runbook.types.findings import block, ok
 
 _INACCESSIBLE_CODE: Final = "ManagedInstanceContainsInaccessibleDatabases"
 _ALREADY_PRIMARY_CODES: Final = frozenset(

@@ -21,12 +21,17 @@ from typing import Any, Final
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.key_use.instances import SECONDARY, as_instance, short_name
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.rules.drop_copies import KEY_LOSS_LOG_DELAY_MS
+from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.fail_over import is_primary
-from drengine.errors import AzureError
-from drengine.model.catalogue import READ_ROLES
-from drengine.model.cloud import FailoverGroup
-from drengine.model.database_status import is_inaccessible
-from drengine.model.fail_back import (
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of, is_same_id, part_of_id
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.azure_resources import FailoverGroup
+from drengine.estate.complete_inventory import last_read_at
+from drengine.estate.consumers.database_status import is_inaccessible
+from drengine.estate.consumers.fail_back import (
     ROLE_MISMATCH,
     FailBack,
     GroupHistory,
@@ -34,13 +39,8 @@ from drengine.model.fail_back import (
     decide_fail_back,
     fail_back_command,
 )
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of, is_same_id, part_of_id
-from drengine.model.inventory import FailoverGroupEntry, InstanceEntry, Inventory, objects_in
-from drengine.model.keep_known import last_read_at
-from drengine.model.shapes.groups import PlannedGroup
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.rules.dropping import KEY_LOSS_LOG_DELAY_MS
+from drengine.estate.inventory import FailoverGroupEntry, InstanceEntry, Inventory, objects_in
+from drengine.runbook.types.catalogue import READ_ROLES
 
 GROUPS: Final = "Microsoft.Sql/locations/instanceFailoverGroups"
 PLANNED: Final = f"{GROUPS}/failover/action"

@@ -23,21 +23,26 @@ from drengine.actions.key_use.instances import (
 from drengine.actions.key_use.key_users import affects_everything, find_users, instances_path
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.storage import try_read
-from drengine.errors import AzureError, InputError, NotAuthorized
-from drengine.model.addresses import NamedHsm
-from drengine.model.canonical import canonical
-from drengine.model.catalogue import ActionSpec, Parameter, Repeat
-from drengine.model.cloud import FailoverGroup, Instance
-from drengine.model.findings import format_names, ok, warn
-from drengine.model.gather import each
-from drengine.model.ids import group_of, region_key
-from drengine.model.inventory import InstanceEntry
-from drengine.model.key_users import GRAPH, InstanceWithKeys, KeyUsers
-from drengine.model.known_estate import IndexedHsm
-from drengine.model.known_inputs import as_names
-from drengine.model.shapes.groups import GroupMember, MissingPartner, PlannedGroup, StoppedInstance
-from drengine.model.stopped import start_command
-from drengine.shell import command
+from drengine.actions.shapes.groups import (
+    GroupMember,
+    MissingPartner,
+    PlannedGroup,
+    StoppedInstance,
+)
+from drengine.common.addresses import NamedHsm
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import AzureError, InputError, NotAuthorized
+from drengine.common.gather import each
+from drengine.common.ids import group_of, region_key
+from drengine.common.shell import command
+from drengine.estate.azure_resources import FailoverGroup, Instance
+from drengine.estate.consumers.key_users import GRAPH, InstanceWithKeys, KeyUsers
+from drengine.estate.inventory import InstanceEntry
+from drengine.estate.session_knowledge import IndexedHsm
+from drengine.estate.stopped_consumers import start_command
+from drengine.runbook.types.catalogue import ActionSpec, Parameter, Repeat
+from drengine.runbook.types.findings import format_names, ok, warn
+from drengine.runbook.types.known_inputs import as_names
 
 _RULE: Final = "users"
 _MAX_LATE_GROUPS_BYTES: Final = 256 * 1024

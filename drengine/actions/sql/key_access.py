@@ -18,21 +18,21 @@ from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.target import key_parts
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
+from drengine.actions.rules.key_access import DELETED, GONE, MISSING, causes_of
+from drengine.actions.shapes.consumer_facts import LostAccess
+from drengine.actions.shapes.groups import GroupMember
 from drengine.actions.sql.compare_settings import tags_of
-from drengine.actions.sql.switching import switched_groups
+from drengine.actions.sql.switch_checks import switched_groups
 from drengine.actions.sql.validate_keys import validate_protectors
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
-from drengine.model.cloud import HsmResource, RoleAssignment
-from drengine.model.findings import format_count, ok
-from drengine.model.gather import each, gather
-from drengine.model.key_state import NOT_THERE
-from drengine.model.key_validation import DENIED_CODES
-from drengine.model.records import with_excerpts
-from drengine.model.shapes.consumer_facts import LostAccess
-from drengine.model.shapes.groups import GroupMember
-from drengine.rules.key_access import DELETED, GONE, MISSING, causes_of
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import each, gather
+from drengine.engine.state.records import with_excerpts
+from drengine.estate.azure_resources import HsmResource, RoleAssignment
+from drengine.estate.consumers.key_state import NOT_THERE
+from drengine.estate.consumers.key_validation import DENIED_CODES
+from drengine.runbook.types.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
+from drengine.runbook.types.findings import format_count, ok
 
 _AT_ONCE: Final = 16
 

@@ -20,22 +20,18 @@ from drengine.actions.action import (
 )
 from drengine.actions.key_use.instances import instance_of, read_keys_if_exists, short_name
 from drengine.actions.key_use.key_users import find_users
-from drengine.actions.lookup.step_instance import (
-    az_instance,
-    az_subscription,
-    key_on_target,
-)
+from drengine.actions.lookup.step_instance import az_instance, az_subscription, key_on_target
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import InstanceKey, Operation
-from drengine.model.findings import block, ok, warn
-from drengine.model.gather import each, gather
-from drengine.model.tasks import ManualTask, task_id
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.estate.azure_resources import InstanceKey, Operation
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import block, ok, warn
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,8 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
+from drengine.actions.rules.drop_copies import Obstacle
+from drengine.actions.shapes.reseed import RecordedPair
 from drengine.actions.sql.fail_over import is_primary
 from drengine.actions.sql.group_history import (
     LOG_KEPT_MS,
@@ -23,18 +25,16 @@ from drengine.actions.sql.group_history import (
     find_failovers,
     read_views,
 )
-from drengine.errors import AzureError
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Database, FailoverGroup
-from drengine.model.database_status import is_inaccessible, is_online, is_out_of_service
-from drengine.model.differences.serving import Replication, judge_replication
-from drengine.model.findings import format_names
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of, is_same_id
-from drengine.model.shapes.reseed import RecordedPair
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.rules.dropping import Obstacle
-from drengine.shell import command
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.azure_resources import Database, FailoverGroup
+from drengine.estate.consumers.database_status import is_inaccessible, is_online, is_out_of_service
+from drengine.estate.differences.serving import Replication, judge_replication
+from drengine.runbook.types.findings import format_names
 
 _LAST_WRITES: Final = "so the secondary may hold the last writes"
 DISCARD_TAG: Final = "drengine-discard-unreplicated-writes"

@@ -20,6 +20,8 @@ from drengine.actions.key_use.instances import (
     short_name,
 )
 from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.rules.key_access import EXPIRED
+from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.sql.compare_settings import (
     Tags,
     missing_tags,
@@ -33,30 +35,28 @@ from drengine.actions.sql.group_history import find_failovers, former_roles
 from drengine.actions.sql.group_history import recorded_groups as groups_of_inventory
 from drengine.actions.sql.out_of_service import recorded_databases
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, GuardError, NotAuthorized
-from drengine.model.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, GuardError, NotAuthorized
+from drengine.common.gather import each, gather
+from drengine.common.ids import is_same_id, part_of_id
+from drengine.common.shell import command, new_version_command
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.engine.state.records import expand_excerpts
+from drengine.engine.state.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import (
     DEFAULT_VALIDITY_SECONDS,
     Consumer,
     Database,
     expiry_text,
     group_policy,
 )
-from drengine.model.findings import BRIEF, Finding, format_names, ok, warn
-from drengine.model.follow_up import FAILOVER_GROUPS, protect_command
-from drengine.model.gather import each, gather
-from drengine.model.ids import is_same_id, part_of_id
-from drengine.model.inventory import InstanceEntry, objects_in
-from drengine.model.listeners import LostListener, listener_outputs
-from drengine.model.outcome import LOSSES, Loss
-from drengine.model.records import expand_excerpts
-from drengine.model.resources import Change, Next, join_commands
-from drengine.model.retention import long_term
-from drengine.model.shapes.groups import GroupMember, PlannedGroup
-from drengine.model.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.rules.key_access import EXPIRED
-from drengine.shell import command, new_version_command
+from drengine.estate.consumers.listeners import LostListener, listener_outputs
+from drengine.estate.consumers.retention import long_term
+from drengine.estate.inventory import InstanceEntry, objects_in
+from drengine.estate.recovery.follow_up import FAILOVER_GROUPS, protect_command
+from drengine.estate.recovery.missing_resources import Change, Next, join_commands
+from drengine.estate.recovery.outcome import LOSSES, Loss
+from drengine.runbook.types.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import BRIEF, Finding, format_names, ok, warn
 
 _AT_ONCE: Final = 16
 _LOSS_NAMES: Final = {

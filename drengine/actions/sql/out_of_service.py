@@ -7,12 +7,12 @@ from math import inf
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.model.cloud import Database
-from drengine.model.database_status import StatusHistory, is_online, why_not_awaited
-from drengine.model.ids import is_same_id
-from drengine.model.inventory import DatabaseEntry, Inventory
-from drengine.model.keep_known import last_read_at
-from drengine.model.times import instant_ms
+from drengine.common.ids import is_same_id
+from drengine.common.times import instant_ms
+from drengine.estate.azure_resources import Database
+from drengine.estate.complete_inventory import last_read_at
+from drengine.estate.consumers.database_status import StatusHistory, is_online, why_not_awaited
+from drengine.estate.inventory import DatabaseEntry, Inventory
 
 
 def why_out_of_service(

@@ -37,9 +37,22 @@ from drengine.actions.lookup.step_instance import (
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
-from drengine.errors import AzureError, GuardError, UnknownOutcome
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, UnknownOutcome
+from drengine.common.ids import group_of
+from drengine.common.shell import command
+from drengine.common.times import MINUTE_MS
+from drengine.estate.azure_error_codes import look_up_code
+from drengine.estate.azure_resources import (
+    REPLICATED_MS,
+    Operation,
+    OperationState,
+    OperationStatus,
+    Protector,
+)
+from drengine.estate.consumers.fail_back import ROLE_MISMATCH
+from drengine.estate.consumers.key_validation import UNTESTED, KeyValidation
+from drengine.runbook.types.catalogue import (
     READ_ROLES,
     ActionSpec,
     Needs,
@@ -48,20 +61,7 @@ from drengine.model.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.model.cloud import (
-    REPLICATED_MS,
-    Operation,
-    OperationState,
-    OperationStatus,
-    Protector,
-)
-from drengine.model.fail_back import ROLE_MISMATCH
-from drengine.model.findings import Finding, block, ok, warn
-from drengine.model.ids import group_of
-from drengine.model.key_validation import UNTESTED, KeyValidation
-from drengine.model.service_codes import look_up_code
-from drengine.model.times import MINUTE_MS
-from drengine.shell import command
+from drengine.runbook.types.findings import Finding, block, ok, warn
 
 _NOT_ALLOWED_WHILE_INACCESSIBLE: Final = "CMKOperationNotAllowed"
 _KEY_STATE_CODES: Final = (

@@ -23,6 +23,7 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.step_instance import az_instance
 from drengine.actions.lookup.target import is_elsewhere, is_on_lost_hsm, kid_on
 from drengine.actions.lookup.target_keys import IF_KEY_IS_MISSING
+from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.sql.databases import (
     find_secondaries,
     inaccessible_before_incident,
@@ -32,18 +33,37 @@ from drengine.actions.sql.databases import (
 from drengine.actions.sql.out_of_service import why_out_of_service
 from drengine.actions.sql.validate_keys import group_untested, validate_protectors
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Operation, Protector
-from drengine.model.database_status import (
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.shell import command
+from drengine.engine.state.run import LEFT_OUT
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.estate.azure_resources import Operation, Protector
+from drengine.estate.consumers.database_status import (
     NOT_LISTED,
     Availability,
     classify_status,
     is_inaccessible,
     is_online,
 )
-from drengine.model.findings import (
+from drengine.estate.consumers.key_validation import (
+    KeyValidation,
+    advise_on_failure,
+    describe_failure,
+    describe_untested,
+)
+from drengine.estate.consumers.missing_keys import list_without_key
+from drengine.estate.inventory import DatabaseEntry, InstanceEntry, Inventory
+from drengine.estate.recovery.follow_up import PROTECTORS
+from drengine.estate.recovery.outcome import (
+    NONE_EXPECTED,
+    NOT_AWAITED,
+    NOT_IN_PLAN,
+    format_reseed_suffix,
+)
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import (
     BRIEF,
     Finding,
     Findings,
@@ -54,23 +74,8 @@ from drengine.model.findings import (
     ok,
     warn,
 )
-from drengine.model.follow_up import PROTECTORS
-from drengine.model.gather import each, gather
-from drengine.model.inventory import DatabaseEntry, InstanceEntry, Inventory
-from drengine.model.key_validation import (
-    KeyValidation,
-    advise_on_failure,
-    describe_failure,
-    describe_untested,
-)
-from drengine.model.known_inputs import as_names
-from drengine.model.missing_keys import list_without_key
-from drengine.model.outcome import NONE_EXPECTED, NOT_AWAITED, NOT_IN_PLAN, format_reseed_suffix
-from drengine.model.run import LEFT_OUT
-from drengine.model.runbook import RunClass
-from drengine.model.shapes.groups import GroupMember, PlannedGroup
-from drengine.model.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.shell import command
+from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.runbook import RunClass
 
 _AT_ONCE: Final = 16
 

@@ -13,16 +13,16 @@ from typing import Any, Final
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.target import host_of
+from drengine.actions.rules.drop_copies import LostCopy, Obstacle
 from drengine.actions.sql.group_history import LOG_KEPT_MS
 from drengine.actions.sql.lost_copies import Pair, link_command
-from drengine.errors import AzureError
-from drengine.model.cloud import Database, KeyLoss
-from drengine.model.gather import each, gather
-from drengine.model.ids import group_of
-from drengine.model.stopped import is_stopped, start_command
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.rules.dropping import LostCopy, Obstacle
-from drengine.shell import command
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.common.ids import group_of
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.azure_resources import Database, KeyLoss
+from drengine.estate.stopped_consumers import is_stopped, start_command
 
 KEY_TESTS: Final = "key_tests"
 """A step's output: key -> `first_ms`, `last_ms` and `count` of the tests that the key passed."""

@@ -13,18 +13,18 @@ from typing import Any, Final
 from drengine.actions.action import Absent, Action, Present, ProbeResult, StepContext, Verified
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS, grant_command
 from drengine.actions.lookup.target import quick_spec
+from drengine.actions.rules.key_access import AccessCause, Fix, causes_of
 from drengine.actions.sql.key_access import read_access
-from drengine.errors import GuardError, Waiting
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter, Permissions
-from drengine.model.cloud import Operation, RoleAssignment
-from drengine.model.findings import block, format_count, format_names, ok
-from drengine.model.gather import AT_ONCE, send_each
-from drengine.model.hsm_roles import CRYPTO_SERVICE_USER
-from drengine.model.known_inputs import given_object
-from drengine.model.traits import Trait
-from drengine.rules.key_access import AccessCause, Fix, causes_of
-from drengine.shell import command
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError, Waiting
+from drengine.common.gather import AT_ONCE, send_each
+from drengine.common.shell import command
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import Operation, RoleAssignment
+from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
+from drengine.runbook.types.catalogue import Needs, Parameter, Permissions
+from drengine.runbook.types.findings import block, format_count, format_names, ok
+from drengine.runbook.types.known_inputs import given_object
 
 _EXTENSION_SECONDS: Final = 90 * 86_400
 """An expired key version is made valid for this long from now."""

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from drengine.azure.ports import Cloud
-from drengine.model.gather import each
-from drengine.model.key_validation import KeyValidation
-from drengine.model.runbook import RunClass
+from drengine.common.gather import each
+from drengine.estate.consumers.key_validation import KeyValidation
+from drengine.runbook.types.runbook import RunClass
 
 _AT_ONCE: Final = 64
 """A validation mostly waits for Azure, so more run at once than reads do."""

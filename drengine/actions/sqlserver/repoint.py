@@ -11,22 +11,30 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from drengine.actions.action import Action, FactSpec, StepContext, Verified
+from drengine.actions.shapes.consumer_facts import EkmKeyVersions, EkmRoles, EkmServers
 from drengine.actions.sqlserver.listed_keys import find_key_problem
 from drengine.actions.sqlserver.listed_roles import read_missing_roles
 from drengine.actions.sqlserver.scripts import list_credentials, render_scripts
-from drengine.errors import AzureError, InputError, Waiting
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
-from drengine.model.cloud import KeyVersion
-from drengine.model.findings import Finding, Findings, block, format_count, format_names, ok, warn
-from drengine.model.gather import each
-from drengine.model.shapes.consumer_facts import EkmKeyVersions, EkmRoles, EkmServers
-from drengine.model.shapes.documents import SqlServerInstance, SqlServerInstances
-from drengine.model.sqlservers import MANAGED_IDENTITY, has_managed_identity
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.model.traits import Trait
-from drengine.shell import command
-from drengine.text import decode_output
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, InputError, Waiting
+from drengine.common.gather import each
+from drengine.common.shell import command
+from drengine.common.text import decode_output
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import KeyVersion
+from drengine.estate.consumers.sql_servers import MANAGED_IDENTITY, has_managed_identity
+from drengine.estate.document_shapes import SqlServerInstance, SqlServerInstances
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
+from drengine.runbook.types.findings import (
+    Finding,
+    Findings,
+    block,
+    format_count,
+    format_names,
+    ok,
+    warn,
+)
 
 _CLOCK_SKEW_MS: Final = 300_000
 """How much a server's clock may differ from this machine's."""

@@ -6,10 +6,16 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from drengine.installation import template_folder
-from drengine.model.shapes.documents import SqlServerInstance
-from drengine.model.sqlservers import CLUSTER, PRIMARY, SECONDARY, STANDALONE, has_managed_identity
-from drengine.shell import command
+from drengine.common.installation import template_folder
+from drengine.common.shell import command
+from drengine.estate.consumers.sql_servers import (
+    CLUSTER,
+    PRIMARY,
+    SECONDARY,
+    STANDALONE,
+    has_managed_identity,
+)
+from drengine.estate.document_shapes import SqlServerInstance
 
 _TRIAL_CREDENTIAL: Final = "drengine_trial"
 _NOT_ASCII: Final = re.compile(r"[^ -~]")

@@ -29,15 +29,15 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.standby.mark import tag_command
 from drengine.actions.standby.refresh import standby_users
-from drengine.errors import GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import HsmResource, Operation
-from drengine.model.differences.keys import compare_keys
-from drengine.model.findings import block, ok
-from drengine.model.gather import gather
-from drengine.model.key_users import KeyUsers
-from drengine.model.standby import OF_TAG, STATE_TAG, StandbyState, standby_of
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError
+from drengine.common.gather import gather
+from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.differences.keys import compare_keys
+from drengine.estate.hsm.standby import OF_TAG, STATE_TAG, StandbyState, standby_of
+from drengine.runbook.types.catalogue import Needs, Parameter
+from drengine.runbook.types.findings import block, ok
 
 _RULE: Final = "standby-attached"
 _PLAN_AGAIN: Final = "Find out who changed its tags, then plan again."

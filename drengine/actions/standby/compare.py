@@ -12,29 +12,26 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.key_use.key_users import find_users, is_outage
-from drengine.actions.key_use.losing import list_stranded
+from drengine.actions.key_use.users_of_lost_keys import list_stranded
 from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import lost_hsms
 from drengine.actions.lookup.replacement import read_replacement
+from drengine.actions.rules.standby import why_not_attachable
+from drengine.actions.shapes.standby import OldStandby
 from drengine.actions.standby.attach import is_attached, observe_old_standby
 from drengine.actions.standby.mark import tag_command
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import HsmResource, HsmTrace, find_named
-from drengine.model.consumers import kind_of
-from drengine.model.findings import format_names, ok
-from drengine.model.follow_up import protect_command
-from drengine.model.gather import each
-from drengine.model.ids import group_of, region_key
-from drengine.model.inventory import HsmEntry, StandbyEntry
-from drengine.model.known_estate import RecordedHsm
-from drengine.model.known_inputs import KnownValues
-from drengine.model.lineage import lineage_of
-from drengine.model.resources import Change, Next
-from drengine.model.shapes.standby import OldStandby
-from drengine.model.standby import (
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import group_of, region_key
+from drengine.common.shell import command
+from drengine.common.times import instant_ms
+from drengine.engine.state.tasks import CHECK_BEFORE_DELETION, ManualTask, task_id
+from drengine.estate.azure_resources import HsmResource, HsmTrace, find_named
+from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.hsm.lineage import lineage_of
+from drengine.estate.hsm.standby import (
     MONTHLY_COST,
     OF_TAG,
     STATE_TAG,
@@ -43,10 +40,13 @@ from drengine.model.standby import (
     recorded_standbys,
     standby_of,
 )
-from drengine.model.tasks import CHECK_BEFORE_DELETION, ManualTask, task_id
-from drengine.model.times import instant_ms
-from drengine.rules.standby import why_not_attachable
-from drengine.shell import command
+from drengine.estate.inventory import HsmEntry, StandbyEntry
+from drengine.estate.recovery.follow_up import protect_command
+from drengine.estate.recovery.missing_resources import Change, Next
+from drengine.estate.session_knowledge import RecordedHsm
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import format_names, ok
+from drengine.runbook.types.known_inputs import KnownValues
 
 _TEAM: Final = "HSM administrator"
 

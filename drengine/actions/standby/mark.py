@@ -1,7 +1,7 @@
 """Mark a standby HSM with tags, and read whether it can take over.
 
-The tags (`model/standby`) say whose standby it is, how old its keys are, and its state. They are
-set when it gets new keys, and before the first consumer is switched to it.
+The tags (`estate/hsm/standby`) say whose standby it is, how old its keys are, and its state. They
+are set when it gets new keys, and before the first consumer is switched to it.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from drengine.actions.lookup.hsm_update import UpdateTarget
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
 from drengine.actions.lookup.target import hsm_update_spec, target_hsm
 from drengine.actions.regions.region_lost import check_hsm_responds
+from drengine.actions.shapes.standby import PlannedStandby
+from drengine.actions.shapes.standby_facts import StandbyPlace, TakeoverStandby
 from drengine.actions.task_outputs import task_outputs
-from drengine.errors import AzureError, GuardError, InputError
-from drengine.model.backup_folders import folder_time_ms
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter
-from drengine.model.cloud import HsmResource, Operation, find_named
-from drengine.model.consumers import kind_of, lacks_hsm_in_region
-from drengine.model.findings import block, ok, warn
-from drengine.model.ids import region_key
-from drengine.model.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
-from drengine.model.shapes.standby import PlannedStandby
-from drengine.model.shapes.standby_facts import StandbyPlace, TakeoverStandby
-from drengine.model.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
-from drengine.model.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.model.times import instant_ms, utc_seconds
-from drengine.shell import command, subscription_option
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError, InputError
+from drengine.common.ids import region_key
+from drengine.common.shell import command, subscription_option
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.estate.azure_resources import HsmResource, Operation, find_named
+from drengine.estate.backup_folders import folder_time_ms
+from drengine.estate.consumers.kinds import kind_of, lacks_hsm_in_region
+from drengine.estate.hsm.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag
+from drengine.estate.hsm.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
+from drengine.runbook.types.catalogue import Needs, Parameter
+from drengine.runbook.types.findings import block, ok, warn
 
 
 async def discover_standby(ctx: StepContext) -> PlannedStandby:

@@ -25,14 +25,19 @@ from drengine.actions.action import (
     Verified,
     probe_recorded_operation,
 )
-from drengine.actions.backups.backup import (
+from drengine.actions.backups.backup_and_restore import (
     BACKUP,
     RESTORE,
     CheckRestore,
     RestoreHsm,
     check_backup_age,
 )
-from drengine.actions.backups.living import BACK_UP_LIVING, CHECK_LIVING, BackUpLiving, OfLivingHsm
+from drengine.actions.backups.restore_in_place import (
+    BACK_UP_LIVING,
+    CHECK_LIVING,
+    BackUpLiving,
+    OfLivingHsm,
+)
 from drengine.actions.hsm.failback import key_versions, observe_key_difference
 from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.lookup.inventory import inventory_if_any
@@ -45,13 +50,15 @@ from drengine.actions.lookup.target import (
     was_sent,
 )
 from drengine.actions.regions.region_lost import observe_hsm_response
+from drengine.actions.shapes.standby_facts import RefreshChanges, StandbyConsumers
 from drengine.actions.standby.catch_up import PROVE_KEYS, catch_up_findings, versions_in_use
 from drengine.actions.standby.mark import is_catch_up
-from drengine.errors import AzureError, GuardError
-from drengine.model.backup_folders import folder_time_ms
-from drengine.model.canonical import JsonObject, digest
-from drengine.model.catalogue import Irreversible, Needs, Parameter
-from drengine.model.cloud import (
+from drengine.common.canonical_json import JsonObject, digest
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.gather import each, gather
+from drengine.common.times import HOUR_MS, instant_ms, utc_seconds, utc_text
+from drengine.engine.state.run import NOT_NEEDED, StepStatus
+from drengine.estate.azure_resources import (
     HsmResource,
     HsmTrace,
     KeyVersion,
@@ -59,18 +66,16 @@ from drengine.model.cloud import (
     OperationStatus,
     key_entry,
 )
-from drengine.model.consumers import SWITCHED, as_consumer
-from drengine.model.differences.keys import VersionId, compare_keys
-from drengine.model.differences.roles import Role
-from drengine.model.findings import block, format_count, format_names, ok
-from drengine.model.gather import each, gather
-from drengine.model.inventory import Inventory, KeyEntry
-from drengine.model.key_users import KeyUsers
-from drengine.model.replacement import ReplacementHsm
-from drengine.model.run import NOT_NEEDED, StepStatus
-from drengine.model.shapes.standby_facts import RefreshChanges, StandbyConsumers
-from drengine.model.standby import Standby, StandbyState, standby_of
-from drengine.model.times import HOUR_MS, instant_ms, utc_seconds, utc_text
+from drengine.estate.backup_folders import folder_time_ms
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import SWITCHED, as_consumer
+from drengine.estate.differences.keys import VersionId, compare_keys
+from drengine.estate.differences.replacement import ReplacementHsm
+from drengine.estate.differences.roles import Role
+from drengine.estate.hsm.standby import Standby, StandbyState, standby_of
+from drengine.estate.inventory import Inventory, KeyEntry
+from drengine.runbook.types.catalogue import Irreversible, Needs, Parameter
+from drengine.runbook.types.findings import block, format_count, format_names, ok
 
 _BACKUP: Final = "standby.backup"
 _REFRESH: Final = "standby.refresh"

@@ -14,6 +14,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.actions.lookup.target import RUN_TAG, quick_spec
+from drengine.actions.shapes.vaults import PlannedVault
 from drengine.actions.vaults.vault_pair import (
     ABSENT,
     DELETED,
@@ -28,15 +29,14 @@ from drengine.actions.vaults.vault_pair import (
     state_in_second,
     validity_of,
 )
-from drengine.errors import AzureError, GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import Needs, Parameter, Permissions, Repeat
-from drengine.model.cloud import KeyVersion, Operation, Vault, expiry_after, expiry_text
-from drengine.model.findings import block, format_count, ok
-from drengine.model.key_properties import KeyProperties, find_changes, properties_of
-from drengine.model.shapes.vaults import PlannedVault
-from drengine.model.times import utc_seconds
-from drengine.shell import command, expires_option, operations_option
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, GuardError
+from drengine.common.shell import command, expires_option, operations_option
+from drengine.common.times import utc_seconds
+from drengine.estate.azure_resources import KeyVersion, Operation, Vault, expiry_after, expiry_text
+from drengine.estate.hsm.key_properties import KeyProperties, find_changes, properties_of
+from drengine.runbook.types.catalogue import Needs, Parameter, Permissions, Repeat
+from drengine.runbook.types.findings import block, format_count, ok
 
 _CONFLICT: Final = 409
 _USE_NEW_NAME: Final = (

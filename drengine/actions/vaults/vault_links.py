@@ -23,6 +23,7 @@ from drengine.actions.action import (
 from drengine.actions.key_use.instances import instance_of, short_name
 from drengine.actions.lookup.step_instance import az_instance, member_of
 from drengine.actions.lookup.target import host_of, instance_key_name, key_parts, kid_on
+from drengine.actions.shapes.vaults import VaultGroupMember
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec, protector_spec
 from drengine.actions.vaults.vault_keys import (
     WEAKER_KEY_ADVICE,
@@ -37,15 +38,14 @@ from drengine.actions.vaults.vault_pair import (
     read_vault_pair,
     vault_in,
 )
-from drengine.errors import GuardError
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.model.cloud import Operation, Protector, Vault
-from drengine.model.database_status import NOT_LISTED, is_online
-from drengine.model.findings import block, format_count, ok
-from drengine.model.gather import each, gather
-from drengine.model.shapes.vaults import VaultGroupMember
-from drengine.shell import command
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError
+from drengine.common.gather import each, gather
+from drengine.common.shell import command
+from drengine.estate.azure_resources import Operation, Protector, Vault
+from drengine.estate.consumers.database_status import NOT_LISTED, is_online
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import block, format_count, ok
 
 
 class LinkVaultKeys(PairAction):

@@ -15,14 +15,26 @@ from typing import Final
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
 from drengine.actions.key_use.instances import PRIMARY, SECONDARY
 from drengine.actions.lookup.target import RUN_TAG, host_of, key_parts
+from drengine.actions.shapes.key_facts import (
+    NewKeyName,
+    PairedVault,
+    VaultInstance,
+    VaultKey,
+    VaultPairState,
+)
+from drengine.actions.shapes.vaults import (
+    PlannedVault,
+    PlannedVaultPair,
+    VaultGroup,
+    VaultGroupMember,
+)
 from drengine.azure.ports import Cloud
-from drengine.errors import AzureError, GuardError, InputError
-from drengine.model.catalogue import DEFAULTED, Needs, Parameter
-from drengine.model.cloud import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersion, Vault
-from drengine.model.differences.keys import compare_keys
-from drengine.model.gather import each, gather
-from drengine.model.ids import region_key
-from drengine.model.key_properties import (
+from drengine.common.errors import AzureError, GuardError, InputError
+from drengine.common.gather import each, gather
+from drengine.common.ids import region_key
+from drengine.estate.azure_resources import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersion, Vault
+from drengine.estate.differences.keys import compare_keys
+from drengine.estate.hsm.key_properties import (
     WRAP_OPERATIONS,
     KeyProperties,
     KeyReplacement,
@@ -30,19 +42,7 @@ from drengine.model.key_properties import (
     properties_of,
     unknown_properties,
 )
-from drengine.model.shapes.key_facts import (
-    NewKeyName,
-    PairedVault,
-    VaultInstance,
-    VaultKey,
-    VaultPairState,
-)
-from drengine.model.shapes.vaults import (
-    PlannedVault,
-    PlannedVaultPair,
-    VaultGroup,
-    VaultGroupMember,
-)
+from drengine.runbook.types.catalogue import DEFAULTED, Needs, Parameter
 
 FIRST: Final = "first"
 SECOND: Final = "second"

@@ -16,8 +16,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from drengine.ceremony.documents.domain import thumbprints_of
-from drengine.errors import CeremonyError
-from drengine.keyfiles.certificates import certificates_in, last_of_chain
+from drengine.common.errors import CeremonyError
+from drengine.common.keyfiles.certificates import certificates_in, last_of_chain
 
 _MAX_SUBJECT: Final = 256
 

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.encoding import CompactJwe, KeyAgreement
-from drengine.errors import CeremonyError
+from drengine.common.errors import CeremonyError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -21,7 +21,13 @@ from drengine.ceremony.crypto.shamir import (
     recover,
 )
 from drengine.ceremony.documents.domain import WRAPPED_KEY_ID, SealedPart, write_restore_blob
-from drengine.errors import CeremonyError, DomainError, InputFileError, QuorumError, ShareError
+from drengine.common.errors import (
+    CeremonyError,
+    DomainError,
+    InputFileError,
+    QuorumError,
+    ShareError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

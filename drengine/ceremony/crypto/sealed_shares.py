@@ -20,8 +20,8 @@ from drengine.ceremony.documents.contribution import check_signature
 from drengine.ceremony.documents.encoding import KeyAgreement, encode_base64url, parse_jwe
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.request import require_valid
-from drengine.errors import CeremonyError, InputFileError, QuorumError, ShareError
-from drengine.shell import command
+from drengine.common.errors import CeremonyError, InputFileError, QuorumError, ShareError
+from drengine.common.shell import command
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

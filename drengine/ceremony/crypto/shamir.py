@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
 
-from drengine.errors import QuorumError, ShareError
+from drengine.common.errors import QuorumError, ShareError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

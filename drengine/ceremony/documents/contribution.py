@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from drengine.ceremony.documents.domain import MAX_CUSTODIANS, MIN_REQUIRED
 from drengine.ceremony.documents.fields import CLASSES, MAX_TEXT, Fields, json_of, read_document
-from drengine.errors import ShareError
-from drengine.model.canonical import canonical, digest, sha256_hex
+from drengine.common.canonical_json import canonical, digest, sha256_hex
+from drengine.common.errors import ShareError
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

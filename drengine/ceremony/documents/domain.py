@@ -21,8 +21,8 @@ from drengine.ceremony.documents.encoding import (
     encode_base64url,
     parse_jwe,
 )
-from drengine.errors import CeremonyError, DomainError, InputFileError
-from drengine.model.shapes.documents import DomainDescription
+from drengine.common.errors import CeremonyError, DomainError, InputFileError
+from drengine.estate.document_shapes import DomainDescription
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NoReturn
 
-from drengine.errors import CeremonyError
-from drengine.text import utf8_bytes
+from drengine.common.errors import CeremonyError
+from drengine.common.text import utf8_bytes
 
 _BASE64URL: Final = re.compile(r"[A-Za-z0-9_-]*\Z")
 # A security domain with ten custodians and sixteen parts has 30 brackets.

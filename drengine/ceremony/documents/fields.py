@@ -13,9 +13,9 @@ from dataclasses import fields, is_dataclass
 from typing import Any, Final, TypeVar
 
 from drengine.ceremony.documents import encoding
-from drengine.errors import CeremonyError, InputFileError
-from drengine.model.canonical import canonical
-from drengine.text import utf8_bytes
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import CeremonyError, InputFileError
+from drengine.common.text import utf8_bytes
 
 _T = TypeVar("_T")
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import segno
 
-from drengine.errors import CeremonyError
+from drengine.common.errors import CeremonyError
 
 MAX_CODE_BYTES: Final = 2953
 """The capacity of the largest QR code: version 40 with the lowest error correction."""

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final
 from drengine.ceremony.documents.contribution import HolderFacts
 from drengine.ceremony.documents.domain import thumbprints_of
 from drengine.ceremony.documents.fields import Fields, comparable, json_of, read_document
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.times import SKEW_MS, utc_seconds
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.times import SKEW_MS, utc_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable

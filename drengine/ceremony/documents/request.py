@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from drengine.ceremony.documents.domain import MAX_CUSTODIANS, MIN_CUSTODIANS, MIN_REQUIRED
 from drengine.ceremony.documents.fields import CLASSES, Fields, comparable, json_of, read_document
-from drengine.ceremony.documents.spoken import code_of, words_of
-from drengine.errors import CeremonyError, QuorumError
-from drengine.model.canonical import canonical, sha256_hex
+from drengine.ceremony.documents.spoken_code import code_of, words_of
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.errors import CeremonyError, QuorumError
 
 REQUEST_TYPE: Final = "drengine/ceremony-request/v1"
 MAX_REQUEST_BYTES: Final = 32 * 1024

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from drengine.ceremony.documents.encoding import decode_base64, encode_base64, load_json, text
-from drengine.errors import CeremonyError
-from drengine.model.canonical import canonical
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import CeremonyError
 
 RESULT_TYPE: Final = "drengine/ceremony-result/v1"
 MAX_RESULT_BYTES: Final = 3 * 1024 * 1024

@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.ceremony.documents.request import CeremonyRequest
-from drengine.errors import InputError
-from drengine.model.runbook import Runbook, Step, StepKind
+from drengine.common.errors import InputError
+from drengine.runbook.types.runbook import Runbook, Step, StepKind
 
 BLOB_KIND: Final = "restore_blob"
 EXCEPTION_FORMS: Final = 6

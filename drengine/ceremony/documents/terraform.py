@@ -14,9 +14,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.errors import DomainError, InputFileError
-from drengine.model.canonical import sha256_hex
-from drengine.text import utf8_bytes
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import DomainError, InputFileError
+from drengine.common.text import utf8_bytes
 
 _ATTRIBUTE: Final = "security_domain_encrypted_data"
 _DOMAIN_MEMBERS: Final = frozenset({"EncData", "SharedKeys", "version"})

@@ -17,8 +17,8 @@ from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.domain import MAX_CUSTODIANS
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.fields import Fields, json_of, read_canonical, read_object
-from drengine.errors import CeremonyError, VerificationError
-from drengine.model.canonical import JsonObject, canonical, sha256_hex
+from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
+from drengine.common.errors import CeremonyError, VerificationError
 
 if TYPE_CHECKING:
     from pathlib import Path

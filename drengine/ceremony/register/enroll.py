@@ -15,9 +15,9 @@ from drengine.ceremony.documents.register import Enrolment, PossessionProof
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.workers.messages import KeySource, TokenSource, write_order
 from drengine.ceremony.workers.spawn import run_key_worker
-from drengine.files import require_new, write_new
-from drengine.keyfiles.encryption import require_long_passphrase
-from drengine.system import CARRIED_MODE
+from drengine.common.files import require_new, write_new
+from drengine.common.keyfiles.encryption import require_long_passphrase
+from drengine.common.system import CARRIED_MODE
 
 _WORKER: Final = "drengine.ceremony.workers.enroll"
 

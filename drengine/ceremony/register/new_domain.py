@@ -19,8 +19,8 @@ from drengine.ceremony.documents.domain import (
     parse_security_domain,
 )
 from drengine.ceremony.documents.request import InvitedCustodian, shared_identity
-from drengine.errors import CeremonyError, DomainError, InputFileError, QuorumError
-from drengine.keyfiles import certificates as certificate_formats
+from drengine.common.errors import CeremonyError, DomainError, InputFileError, QuorumError
+from drengine.common.keyfiles import certificates as certificate_formats
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import CustodianRegister

@@ -17,7 +17,7 @@ from drengine.ceremony.documents.register import (
     PossessionProof,
 )
 from drengine.ceremony.documents.request import InvitedCustodian, shared_identity
-from drengine.model.times import DAY_MS
+from drengine.common.times import DAY_MS
 
 SAME_PERSON: Final = "same person"
 

@@ -26,10 +26,10 @@ from drengine.ceremony.documents.register import (
     parse_enrolment,
     parse_proof,
 )
-from drengine.errors import CeremonyError, InputFileError
-from drengine.files import read_file, write_new
-from drengine.model.canonical import sha256_hex
-from drengine.model.times import utc_seconds
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, InputFileError
+from drengine.common.files import read_file, write_new
+from drengine.common.times import utc_seconds
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import EnrolmentHistory

@@ -19,8 +19,8 @@ from drengine.ceremony.workers.messages import (
     write_order,
 )
 from drengine.ceremony.workers.spawn import ask_child, start_line
-from drengine.files import read_file, require_new, write_new
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.files import read_file, require_new, write_new
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

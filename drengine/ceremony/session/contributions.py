@@ -28,9 +28,9 @@ from drengine.ceremony.documents.transcript import (
     remark,
 )
 from drengine.ceremony.session.socket import ATTESTATIONS_NAME, TRANSCRIPT_NAME
-from drengine.errors import CeremonyError, DrError, InputFileError
-from drengine.files import replace_file
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, DrError, InputFileError
+from drengine.common.files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -49,9 +49,15 @@ from drengine.ceremony.session.socket import (
 from drengine.ceremony.workers.channel import error_location
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.ceremony.workers.messages import CombineSharesOrder
-from drengine.errors import CeremonyError, DrError, InputFileError, InternalError, QuorumError
-from drengine.files import replace_file, write_new
-from drengine.shell import command
+from drengine.common.errors import (
+    CeremonyError,
+    DrError,
+    InputFileError,
+    InternalError,
+    QuorumError,
+)
+from drengine.common.files import replace_file, write_new
+from drengine.common.shell import command
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import CustodianRegister

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.ceremony.workers.messages import read_result
-from drengine.errors import CeremonyError, InputFileError
-from drengine.shell import command
+from drengine.common.errors import CeremonyError, InputFileError
+from drengine.common.shell import command
 
 SOCKET_NAME: Final = "session.socket"
 MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024

@@ -24,9 +24,9 @@ from drengine.ceremony.documents.transcript import (
     read_provenance,
     read_transcript,
 )
-from drengine.errors import DrError, VerificationError
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.times import utc_seconds
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.errors import DrError, VerificationError
+from drengine.common.times import utc_seconds
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import CustodianRegister

@@ -20,8 +20,8 @@ from typing import Any, Final, NoReturn
 
 from drengine.ceremony.workers.hardening import Hardening, continue_in_fork, harden
 from drengine.ceremony.workers.messages import write_refusal
-from drengine.errors import DrError, InternalError
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import DrError, InternalError
+from drengine.common.system import IS_WINDOWS
 
 _READY: Final = b"\n"
 _CHUNK_BYTES: Final = 1 << 16

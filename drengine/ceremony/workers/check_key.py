@@ -10,7 +10,7 @@ from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import open_key_file
 from drengine.ceremony.workers.messages import KeySource, read_order
-from drengine.errors import ShareError
+from drengine.common.errors import ShareError
 
 
 def main() -> NoReturn:

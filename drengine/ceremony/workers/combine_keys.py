@@ -19,7 +19,7 @@ from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import CustodianKey, open_key_file
 from drengine.ceremony.workers.messages import CombineRequest, CustodianUsed, read_order
-from drengine.errors import QuorumError, ShareError
+from drengine.common.errors import QuorumError, ShareError
 
 if TYPE_CHECKING:
     from drengine.ceremony.crypto.shamir import ShamirShare

@@ -29,8 +29,8 @@ from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.messages import CombineSharesOrder, read_order
-from drengine.errors import CeremonyError, DomainError, QuorumError, ShareError
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, DomainError, QuorumError, ShareError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -35,8 +35,8 @@ from drengine.ceremony.workers.hardening import system_name
 from drengine.ceremony.workers.keys import open_signing_key
 from drengine.ceremony.workers.messages import ContributeOrder, read_order
 from drengine.ceremony.workers.token import open_holder
-from drengine.errors import DomainError, ShareError
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import DomainError, ShareError
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

@@ -34,9 +34,9 @@ from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import open_signing_key
 from drengine.ceremony.workers.messages import read_order
 from drengine.ceremony.workers.token import open_holder
-from drengine.errors import CeremonyError, ShareError
-from drengine.keyfiles.encryption import encrypt_private_key
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, ShareError
+from drengine.common.keyfiles.encryption import encrypt_private_key
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from drengine.errors import CeremonyError, UsageError
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import CeremonyError, UsageError
+from drengine.common.system import IS_WINDOWS
 
 if not IS_WINDOWS:
     import resource

@@ -30,8 +30,8 @@ from drengine.ceremony.workers import messages, spawn
 from drengine.ceremony.workers.channel import Traced, require_untraced
 from drengine.ceremony.workers.hardening import continue_in_fork, harden
 from drengine.ceremony.workers.messages import CombineSharesOrder
-from drengine.errors import CeremonyError, DrError
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, DrError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

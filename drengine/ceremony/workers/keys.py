@@ -18,18 +18,18 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 from drengine.ceremony.crypto.certificates import load_certificate
 from drengine.ceremony.workers.messages import OR_ACCEPT, OR_ACCEPT_COMMENT, KeySource
-from drengine.errors import CeremonyError, InputFileError, ShareError
-from drengine.files import read_file, read_up_to
-from drengine.keyfiles.private_keys import (
+from drengine.common.errors import CeremonyError, InputFileError, ShareError
+from drengine.common.files import read_file, read_up_to
+from drengine.common.keyfiles.private_keys import (
     KeyRefused,
     OpenedKey,
     PassphraseMissing,
     PassphraseRefused,
     open_private_key,
 )
-from drengine.keyfiles.wrapping import MAX_GROWTH, unwrap
-from drengine.shell import command
-from drengine.system import IS_WINDOWS, O_BINARY, O_NOFOLLOW, O_NONBLOCK, Exposure, exposure
+from drengine.common.keyfiles.wrapping import MAX_GROWTH, unwrap
+from drengine.common.shell import command
+from drengine.common.system import IS_WINDOWS, O_BINARY, O_NOFOLLOW, O_NONBLOCK, Exposure, exposure
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -20,9 +20,9 @@ import drengine
 from drengine.ceremony.workers.channel import Traced, accept_channel, read_to_end
 from drengine.ceremony.workers.hardening import clear_dumpable
 from drengine.ceremony.workers.messages import read_result
-from drengine.errors import CeremonyError
-from drengine.shell import invocation
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import CeremonyError
+from drengine.common.shell import invocation
+from drengine.common.system import IS_WINDOWS
 
 CHILD_SECONDS: Final[float] = 300
 _ENVIRONMENT: Final = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH", "SYSTEMROOT")

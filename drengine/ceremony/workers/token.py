@@ -24,10 +24,10 @@ from drengine.ceremony.documents.contribution import HolderFacts
 from drengine.ceremony.documents.fields import MAX_TEXT
 from drengine.ceremony.workers.keys import MAX_KEY_BYTES, open_key_file
 from drengine.ceremony.workers.messages import KeySource, TokenSource
-from drengine.errors import CeremonyError, ShareError
-from drengine.files import read_file
-from drengine.installation import install_command
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import CeremonyError, ShareError
+from drengine.common.files import read_file
+from drengine.common.installation import install_command
+from drengine.common.system import IS_WINDOWS
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate

@@ -12,8 +12,8 @@ from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.main import Lazy, LazyGroup
 from drengine.cli.options import auth_option
-from drengine.errors import UsageError
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import UsageError
+from drengine.common.system import IS_WINDOWS
 
 COMMANDS: Final = {
     "inspect": ("verify:inspect_command", "Show the contents of a security-domain file."),

@@ -16,8 +16,8 @@ import click
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
 from drengine.cli.ceremony.prompts import FILE, class_option
-from drengine.errors import CeremonyError, DrError, GuardError, InputFileError, UsageError
-from drengine.shell import command
+from drengine.common.errors import CeremonyError, DrError, GuardError, InputFileError, UsageError
+from drengine.common.shell import command
 
 if TYPE_CHECKING:
     from drengine.ceremony.session.combine import CombineReport
@@ -129,7 +129,7 @@ def _combine_on_one_machine(
     """
     from drengine.ceremony.documents.transcript import transcript_beside  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.combine import KeySource, combine  # noqa: PLC0415 - lazy for --help
-    from drengine.files import replace_file, require_new, write_new  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import replace_file, require_new, write_new  # noqa: PLC0415 - lazy for --help
 
     ceremony_class = prompts.chosen_class(run_class)
     if ceremony_class == "incident" and not keys_on_one_machine:
@@ -170,9 +170,9 @@ def _combine_on_one_machine(
 
 def one_machine_transcript(report: CombineReport, run_class: str) -> bytes:
     """Return an unsigned transcript which says that all keys were on this machine."""
-    from drengine.app.home import Home  # noqa: PLC0415 - only for a transcript
-    from drengine.app.this_host import host_name, user_name  # noqa: PLC0415 - only for a transcript
     from drengine.ceremony.documents.transcript import Transcript  # noqa: PLC0415 - lazy for --help
+    from drengine.host.home import Home  # noqa: PLC0415 - only for a transcript
+    from drengine.host.identity import host_name, user_name  # noqa: PLC0415 - only for a transcript
 
     body = {
         "class": run_class,
@@ -237,7 +237,7 @@ def combine_in_session(session: Path, contributions: tuple[Path, ...], out: Path
             from this ceremony.
     """
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy
-    from drengine.files import require_new, write_new  # noqa: PLC0415 - lazy
+    from drengine.common.files import require_new, write_new  # noqa: PLC0415 - lazy
 
     require_new(out, "the restore blob")
     try:
@@ -267,7 +267,7 @@ def _pop_verified_blob(response: dict[str, Any], session: Path) -> bytes:
     from drengine.ceremony.documents.domain import inspect_restore_blob  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.encoding import decode_base64  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415 - lazy
-    from drengine.files import read_file  # noqa: PLC0415 - lazy
+    from drengine.common.files import read_file  # noqa: PLC0415 - lazy
 
     request_bytes = read_file(
         session / "request.json", "the ceremony request", max_bytes=MAX_REQUEST_BYTES
@@ -310,7 +310,7 @@ def _add_saved_blob_path(error: CeremonyError, session: Path) -> CeremonyError:
     from drengine.ceremony.documents.transcript import MAX_TRANSCRIPT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.verify import verify_transcript  # noqa: PLC0415 - lazy
-    from drengine.files import read_file  # noqa: PLC0415 - lazy
+    from drengine.common.files import read_file  # noqa: PLC0415 - lazy
 
     blob_path = session / BLOB_NAME
     try:
@@ -353,6 +353,6 @@ def session_result_text(combined: Mapping[str, Any]) -> str:
 
 def _words_line(sha256: str) -> str:
     """Return the output line that shows a blob's SHA-256 as twelve words, for reading aloud."""
-    from drengine.ceremony.documents.spoken import blob_words  # noqa: PLC0415 - lazy for --help
+    from drengine.ceremony.documents.spoken_code import blob_words  # noqa: PLC0415 - lazy for --help
 
     return f"  in words     {blob_words(sha256)}"

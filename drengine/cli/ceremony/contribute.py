@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
 from drengine.cli.ceremony.prompts import FILE, STANDARD_STREAM, holder_options
-from drengine.errors import UsageError
+from drengine.common.errors import UsageError
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.request import CeremonyRequest
@@ -128,7 +128,6 @@ def contribute_command(
     Shows the request and asks for its code. Then it opens your share in a short-lived process
     and encrypts it at once. You can send the contribution in any way.
     """
-    from drengine.app.this_host import host_name  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415 - lazy
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.contribute import (  # noqa: PLC0415 - lazy for --help
@@ -138,8 +137,9 @@ def contribute_command(
         require_code,
     )
     from drengine.ceremony.workers.messages import ContributeOrder  # noqa: PLC0415 - lazy
-    from drengine.files import require_new  # noqa: PLC0415 - lazy
-    from drengine.installation import tool_facts  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import require_new  # noqa: PLC0415 - lazy
+    from drengine.common.installation import tool_facts  # noqa: PLC0415 - lazy for --help
+    from drengine.host.identity import host_name  # noqa: PLC0415 - lazy for --help
 
     if out != STANDARD_STREAM:
         require_new(out, "the contribution")

@@ -13,24 +13,24 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.ceremony.prompts import FILE
 from drengine.cli.ceremony.register import warn_of_ignored_entries
 from drengine.cli.options import auth_option
+from drengine.common.addresses import hsm_name
+from drengine.common.errors import AzureError, GuardError, QuorumError, StepFailed
+from drengine.common.shell import command
+from drengine.common.times import utc_seconds
 from drengine.engine.core.retry import poll_delay_ms, status_after_failed_poll
-from drengine.errors import AzureError, GuardError, QuorumError, StepFailed
-from drengine.model.addresses import hsm_name
-from drengine.model.cloud import HsmResource, OperationState
-from drengine.model.times import utc_seconds
-from drengine.shell import command
+from drengine.estate.azure_resources import HsmResource, OperationState
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
 
 if TYPE_CHECKING:
     from drengine.azure.cloud import AzureCloud
     from drengine.azure.ports import AuthKind
     from drengine.ceremony.documents.domain import SecurityDomain
-    from drengine.model.cloud import Operation
+    from drengine.estate.azure_resources import Operation
 
 _ACTIVATION_TIMEOUT_MS: Final = 20 * 60_000
 _MAX_CERTIFICATE_BYTES: Final = 64 * 1024
@@ -78,7 +78,7 @@ def init_domain_command(
     anything else happens. If the answer is lost, run the command again with --active-too.
     """
     from drengine.ceremony.register.new_domain import check_custodians  # noqa: PLC0415 - lazy for --help
-    from drengine.files import read_file, require_new  # noqa: PLC0415 - lazy
+    from drengine.common.files import read_file, require_new  # noqa: PLC0415 - lazy
 
     hsm = hsm_name(hsm)
     require_new(out, "the security domain")
@@ -117,10 +117,7 @@ def _identify_custodians(
     Raises:
         QuorumError: a certificate is not enrolled in the register, or one person has two.
     """
-    from drengine.ceremony.register.new_domain import (  # noqa: PLC0415 - lazy for --help
-        check_people,
-        look_up_custodians,
-    )
+    from drengine.ceremony.register.new_domain import check_people, look_up_custodians  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
 
     register = None if folder is None else read_register(folder)
@@ -163,9 +160,9 @@ async def _download_domain(
         DomainError: the saved domain is malformed, or has another quorum or other custodians.
         StepFailed: the domain is saved, but the operation failed or didn't finish in time.
     """
-    from drengine.app.connect import signed_in  # noqa: PLC0415 - loads Azure's libraries
     from drengine.ceremony.register.new_domain import check_new_domain  # noqa: PLC0415 - lazy for --help
-    from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import write_new  # noqa: PLC0415 - lazy for --help
+    from drengine.host.connect import signed_in  # noqa: PLC0415 - loads Azure's libraries
 
     async with signed_in(Home.from_environment(), SignIn(auth), hsms=[hsm]) as session:
         before = await _find_hsm(session.cloud, hsm, active_too=active_too)

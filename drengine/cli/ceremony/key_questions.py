@@ -12,7 +12,7 @@ from drengine.ceremony.workers.messages import KeySource
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
 from drengine.cli.key_consent import accepts_open_permissions, ask_line
-from drengine.errors import ShareError
+from drengine.common.errors import ShareError
 
 
 class TestedKey(NamedTuple):

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.ceremony import prompts
 from drengine.cli.ceremony.prompts import FILE, STANDARD_STREAM, class_option
 from drengine.cli.ceremony.register import warn_of_ignored_entries
-from drengine.errors import DrError, GuardError, UsageError
-from drengine.model.times import HOUR_MS
-from drengine.shell import command
+from drengine.common.errors import DrError, GuardError, UsageError
+from drengine.common.shell import command
+from drengine.common.times import HOUR_MS
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -105,7 +105,7 @@ def open_command(
     if the command ends early, you must open a new ceremony.
     """
     from drengine.ceremony.session.session import Occasion  # noqa: PLC0415 - lazy for --help
-    from drengine.files import require_new  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import require_new  # noqa: PLC0415 - lazy for --help
 
     occasion = Occasion(
         run_class=prompts.chosen_class(run_class),
@@ -205,15 +205,15 @@ def _create_session(
     or the assignment of roles is invalid, or an incident's key may be swapped to disk without
     `accept_swap`. The one-time key is destroyed on any error.
     """
-    from drengine.app.this_host import host_name  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.register import CustodianRegister  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.domain_file import read_domain_file  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.session import CeremonySession, make_request  # noqa: PLC0415 - lazy
     from drengine.ceremony.session.socket import prepare_folder, require_empty_folder  # noqa: PLC0415 - lazy
     from drengine.ceremony.workers.keeper import KeyProcess  # noqa: PLC0415 - lazy for --help
-    from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
-    from drengine.installation import tool_facts  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import read_file  # noqa: PLC0415 - lazy for --help
+    from drengine.common.installation import tool_facts  # noqa: PLC0415 - lazy for --help
+    from drengine.host.identity import host_name  # noqa: PLC0415 - lazy for --help
 
     domain = read_domain_file(sd_file)
     certificate = read_file(
@@ -467,15 +467,11 @@ def _build_script(
     custodians' names come from `register`, if there is one. A runbook without a step that waits for
     a restore blob is refused.
     """
-    from drengine.app.library import (  # noqa: PLC0415 - lazy for --help
-        Library,
-        catalogue,
-        find_document,
-    )
     from drengine.ceremony.documents.register import CustodianRegister  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415
     from drengine.ceremony.documents.script import make_script  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.store import read_register  # noqa: PLC0415 - lazy for --help
+    from drengine.host.runbooks.library import Library, catalogue, find_document  # noqa: PLC0415 - lazy for --help
 
     open_request = None
     if request is not None:

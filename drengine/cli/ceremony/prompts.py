@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.options import options
 from drengine.cli.terminal import refuse_ctrl_v, warn_of_system
-from drengine.errors import DrError, UsageError
-from drengine.installation import install_command
-from drengine.system import CARRIED_MODE
-from drengine.text import utf8_bytes
+from drengine.common.errors import DrError, UsageError
+from drengine.common.installation import install_command
+from drengine.common.system import CARRIED_MODE
+from drengine.common.text import utf8_bytes
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.domain import SecurityDomain
@@ -155,8 +155,8 @@ def ask_code(code: str | None) -> str:
 
 def read_message(path: Path, what: str, max_bytes: int) -> bytes:
     """Read a message of limited size from a file, or from standard input if the path is `-`."""
-    from drengine.errors import InputFileError  # noqa: PLC0415 - lazy for --help
-    from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
+    from drengine.common.errors import InputFileError  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import read_file  # noqa: PLC0415 - lazy for --help
 
     if path != STANDARD_STREAM:
         return read_file(path, what, max_bytes=max_bytes)
@@ -203,7 +203,7 @@ def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
 
 def write_message(path: Path, content: bytes, what: str) -> None:
     """Write a message to a new file, or to standard output if the path is `-`."""
-    from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import write_new  # noqa: PLC0415 - lazy for --help
 
     if path == STANDARD_STREAM:
         sys.stdout.buffer.write(content + b"\n")
@@ -252,6 +252,6 @@ def print_qr_code(content: bytes, picture: Path | None, *, terminal: bool) -> No
     if terminal:
         click.echo(qr.terminal_code(content), err=True)
     if picture is not None:
-        from drengine.files import write_new  # noqa: PLC0415 - lazy for --help
+        from drengine.common.files import write_new  # noqa: PLC0415 - lazy for --help
 
         write_new(picture, qr.png_code(content), "the QR code", mode=CARRIED_MODE)

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
 from drengine.cli import output
 from drengine.cli.ceremony.prompts import FILE
 from drengine.cli.evidence.ready import accept, print_readiness, print_standby
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.options import auth_option, option_ms
-from drengine.errors import UsageError
+from drengine.common.errors import UsageError
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -9,20 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.ceremony.contribute import read_key_sources
-from drengine.cli.ceremony.prompts import (
-    FILE,
-    ask_secret,
-    holder_options,
-    read_lines,
-)
+from drengine.cli.ceremony.prompts import FILE, ask_secret, holder_options, read_lines
 from drengine.cli.options import options
 from drengine.cli.terminal import confirm_passphrase, warn_of_system
-from drengine.errors import InputFileError, UsageError
-from drengine.shell import command
-from drengine.system import FOLDER_MODE, IS_WINDOWS
+from drengine.common.errors import InputFileError, UsageError
+from drengine.common.shell import command
+from drengine.common.system import FOLDER_MODE, IS_WINDOWS
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import CustodianRegister
@@ -301,7 +296,7 @@ def check_command(
     from drengine.ceremony.documents.register import MAX_DOCUMENT_BYTES  # noqa: PLC0415 - lazy
     from drengine.ceremony.register import store  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.register.enroll import prove_possession  # noqa: PLC0415 - lazy for --help
-    from drengine.files import read_file  # noqa: PLC0415 - lazy for --help
+    from drengine.common.files import read_file  # noqa: PLC0415 - lazy for --help
 
     custodian_register = store.read_register(register)
     now_ms = Home.from_environment().clock().now_ms()

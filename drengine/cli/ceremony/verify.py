@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.ceremony.documents.result import MAX_RESULT_BYTES, RESULT_TYPE, parse_result, type_of
 from drengine.cli import output
 from drengine.cli.ceremony.prompts import FILE, read_domain
 from drengine.cli.ceremony.register import warn_of_ignored_entries
 from drengine.cli.runs.arguments import find_step, run_argument
-from drengine.errors import DrError, InputFileError
-from drengine.files import read_file, write_new
-from drengine.shell import command
+from drengine.common.errors import DrError, InputFileError
+from drengine.common.files import read_file, write_new
+from drengine.common.shell import command
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
     from drengine.ceremony.session.verify import VerifiedTranscript
@@ -174,10 +174,10 @@ def attach_command(
     was made. If the blob is already delivered, you can attach the transcript until the next gate
     is approved. Then deliver the blob again.
     """
-    from drengine.app.decisions.deliver import attach  # noqa: PLC0415 - lazy for --help
-    from drengine.app.decisions.submit import new_signal, require_accepted  # noqa: PLC0415 - lazy for --help
-    from drengine.app.status.view import read_run  # noqa: PLC0415 - lazy for --help
     from drengine.engine.core.signals import TRANSCRIPT  # noqa: PLC0415 - lazy for --help
+    from drengine.runs.decisions.deliver import attach  # noqa: PLC0415 - lazy for --help
+    from drengine.runs.decisions.submit import new_signal, require_accepted  # noqa: PLC0415 - lazy for --help
+    from drengine.runs.status.view import read_run  # noqa: PLC0415 - lazy for --help
 
     home = Home.from_environment()
     with home.open() as store:
@@ -219,8 +219,8 @@ def attach_command(
 @click.option("--out", type=FILE, required=True, help="The security-domain file; must be new.")
 def keep_command(*, run: str, step: str, out: Path) -> int:
     """Save the security domain that STEP of RUN downloaded to a file, to store it offline."""
-    from drengine.app.status.view import read_run  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.documents.domain import parse_security_domain  # noqa: PLC0415 - lazy
+    from drengine.runs.status.view import read_run  # noqa: PLC0415 - lazy for --help
 
     with Home.from_environment().open(only_reads=True) as store:
         run_id, step = find_step(store, run, step)

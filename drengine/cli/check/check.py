@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.options import auth_option, options
-from drengine.errors import UsageError
+from drengine.common.errors import UsageError
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

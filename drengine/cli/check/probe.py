@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.probe.run import run_probe
-from drengine.app.probe.state import KeyStatus
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.evidence.ready import TO_DO
 from drengine.cli.terminal import Terminal
-from drengine.errors import UnknownOutcome
-from drengine.model.findings import format_names
-from drengine.model.times import utc_seconds
+from drengine.common.errors import UnknownOutcome
+from drengine.common.times import utc_seconds
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
+from drengine.protect.probe.run import run_probe
+from drengine.protect.probe.state import KeyStatus
+from drengine.runbook.types.findings import format_names
 
 _MARKS_AND_EXIT_CODES: Final = {
     KeyStatus.USABLE: ("✓", 0),

@@ -8,25 +8,25 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import production_hsm_name
-from drengine.app.recovery_plan.approval import SIGN
-from drengine.app.recovery_plan.document import (
-    RecoveryPlan,
-    read_plan,
-    sign_plan,
-    with_approval,
-    write_plan,
-)
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option
 from drengine.cli.terminal import Terminal
 from drengine.evidence.report.pdf import why_no_pdf
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.results import production_hsm_name
+from drengine.protect.recovery_plan.approval import SIGN
+from drengine.protect.recovery_plan.document import (
+    RecoveryPlan,
+    read_plan,
+    sign_plan,
+    with_approval,
+    write_plan,
+)
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

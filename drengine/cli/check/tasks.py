@@ -8,31 +8,31 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from drengine.app.check.daily import check_estate
-from drengine.app.check.run import CheckJob
-from drengine.app.estate_tenant import follow_hsm
-from drengine.app.incident.index import find_lost_runs
-from drengine.app.kit.history import accept
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.results import production_hsm_name
-from drengine.app.sign_in import SignIn
-from drengine.app.status.planned import runbook_in
 from drengine.cli import output
 from drengine.cli.evidence.ready import TO_DO, print_findings
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.runs import foreground
 from drengine.cli.terminal import Terminal
-from drengine.errors import StepFailed, UsageError
-from drengine.model.records import Record, RecordType
+from drengine.common.errors import StepFailed, UsageError
+from drengine.engine.state.records import Record, RecordType
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.sign_in import SignIn
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.results import production_hsm_name
+from drengine.protect.check.daily import check_estate
+from drengine.protect.check.run import CheckJob
+from drengine.recover.incident.index import find_lost_runs
+from drengine.runs.check_history.history import accept
+from drengine.runs.history.planned_steps import runbook_in
 
 if TYPE_CHECKING:
-    from drengine.app.kit.kit import Kit
-    from drengine.app.schedule.write import Schedule
-    from drengine.app.status.view import RunView
-    from drengine.engine.environment import Listener
-    from drengine.model.plan import Plan
-    from drengine.model.run import RunState
+    from drengine.driver.environment import Listener
+    from drengine.engine.state.run import RunState
+    from drengine.kit.kit import Kit
+    from drengine.protect.schedule.write import Schedule
+    from drengine.runbook.types.plan import Plan
+    from drengine.runs.status.view import RunView
 
 
 def run_task(
@@ -145,7 +145,7 @@ def _run_job_option(
     if flags["if_due"] and not flags["refresh_standby"]:
         raise UsageError("--if-due needs --refresh-standby")
     if schedule:
-        from drengine.app.schedule.write import write_schedule  # noqa: PLC0415 - not for --help
+        from drengine.protect.schedule.write import write_schedule  # noqa: PLC0415 - not for --help
 
         job_files = write_schedule(
             kit, schedule, sign_in, job_key_ref, overwrite=flags["overwrite"]
@@ -175,7 +175,7 @@ def _show_schedule(schedule: Schedule, output_format: str) -> int:
 
 def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
     """Send test notifications, print each result, and return an exit code: 0 if none failed."""
-    from drengine.app.schedule.notify import send_test  # noqa: PLC0415 - not for --help
+    from drengine.protect.schedule.notify import send_test  # noqa: PLC0415 - not for --help
 
     attempts = send_test(kit, heartbeat)
     has_failed = any(error for _, error in attempts)
@@ -197,7 +197,7 @@ def _refresh_standby(kit: Kit, sign_in: SignIn, output_format: str, *, if_due: b
     The run is driven in this process, and its result is printed. With `if_due`, nothing is run if
     the standby already has every key version that is in use.
     """
-    from drengine.app.schedule.refresh import refresh_standby  # noqa: PLC0415 - not for --help
+    from drengine.protect.schedule.refresh_standby import refresh_standby  # noqa: PLC0415 - not for --help
 
     home = foreground.home_with_lab_variables()
     stop = foreground.StopOnSignals()

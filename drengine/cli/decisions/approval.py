@@ -12,27 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine import system
-from drengine.app.decisions.approve import GateAnswer, withdraw
-from drengine.app.decisions.offline import (
-    ShownDecision,
-    check_offline_answer,
-    describe_signer,
-    export_request,
-    read_decision,
-    read_request,
-    read_signed,
-    sign_request,
-)
-from drengine.app.decisions.question import read_question
-from drengine.app.decisions.signed import submit_signed
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.kit.find import find_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
-from drengine.app.status.next_commands import after_signal
-from drengine.app.status.view import read_run
 from drengine.cli import output
 from drengine.cli.decisions.request_text import details_option, request_text
 from drengine.cli.decisions.sent import NOT_ACCEPTED
@@ -47,18 +26,39 @@ from drengine.cli.kit.options import kit_options
 from drengine.cli.options import auth_option, option_ms, reason_option
 from drengine.cli.runs.arguments import find_step, run_argument
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.run import TO_KIT
-from drengine.model.times import typed_ms, typed_time, utc_seconds
-from drengine.shell import command
-from drengine.trust.approval import Standing
-from drengine.trust.dsse import Envelope
+from drengine.common import system
+from drengine.common.errors import InputError
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.common.times import typed_ms, typed_time, utc_seconds
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.run import TO_KIT
+from drengine.engine.trust.approval import Standing
+from drengine.engine.trust.dsse import Envelope
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import find_kit
+from drengine.kit.options import KitOptions
+from drengine.runs.decisions.approve import GateAnswer, withdraw
+from drengine.runs.decisions.offline import (
+    ShownDecision,
+    check_offline_answer,
+    describe_signer,
+    export_request,
+    read_decision,
+    read_request,
+    read_signed,
+    sign_request,
+)
+from drengine.runs.decisions.question import read_question
+from drengine.runs.decisions.signed import submit_signed
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.next_commands import after_signal
+from drengine.runs.status.view import read_run
 
 if TYPE_CHECKING:
-    from drengine.app.decisions.standing import StandingRequest
     from drengine.azure.ports import AuthKind
+    from drengine.runs.decisions.standing_approval import StandingRequest
 
 _out_option = click.option(
     "--out",
@@ -365,7 +365,7 @@ def standing_command(
 
     To end it early, revoke the key that signed it, or stop the schedule.
     """
-    from drengine.app.decisions.standing import StandingRequest, write_standing  # noqa: PLC0415 - loads the runbooks
+    from drengine.runs.decisions.standing_approval import StandingRequest, write_standing  # noqa: PLC0415 - loads the runbooks
 
     check_keys(**keys)
     request = StandingRequest(source_hsm, standby_hsm, until, role, name or "", reason, runbook)
@@ -417,9 +417,9 @@ def _store_standing_in_kit(
     Raises:
         DrError: the kit has no standby or can't be written, or the person lacks a key or the role.
     """
-    from drengine.app.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
-    from drengine.app.schedule.standing import approve_refreshes  # noqa: PLC0415 - as above
     from drengine.cli.kit.person import TerminalPerson as KeyOwner  # noqa: PLC0415 - as above
+    from drengine.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.protect.schedule.standing_approvals import approve_refreshes  # noqa: PLC0415 - as above
 
     person = KeyOwner(home, keys["passphrase"])
     with open_kit(home, kit_choice, sign_in, KitUse.CHANGE, Terminal(home)) as kit:

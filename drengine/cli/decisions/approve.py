@@ -14,13 +14,6 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.decisions.approve import VALID_MS, GateAnswer, check_answer, decide
-from drengine.app.decisions.offline import RequestFile, long_lists
-from drengine.app.decisions.question import StepQuestion, read_question
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.status.next_commands import ANSWERS, after_signal
-from drengine.app.status.notices import signal_text
 from drengine.cli import output
 from drengine.cli.asking import confirm
 from drengine.cli.decisions.request_text import details_option, request_text
@@ -35,9 +28,16 @@ from drengine.cli.decisions.signer import (
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import auth_option, option_ms, options, reason_option
 from drengine.cli.runs.arguments import complete_run, find_step
-from drengine.journal.store import JournalStore
-from drengine.model.findings import format_count
-from drengine.shell import command
+from drengine.common.shell import command
+from drengine.engine.journal.store import JournalStore
+from drengine.host.home import Home
+from drengine.runbook.types.findings import format_count
+from drengine.runs.decisions.approve import VALID_MS, GateAnswer, check_answer, decide
+from drengine.runs.decisions.offline import RequestFile, long_lists
+from drengine.runs.decisions.question import StepQuestion, read_question
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.next_commands import ANSWERS, after_signal
+from drengine.runs.status.notices import signal_text
 
 _person_options = options(
     click.option("--as", "name", help="Who decides; by default the current user."),
@@ -163,8 +163,8 @@ def _dispatch(kind: str, valid_ms: int, *, kit: Any, auth: Any, **params: Any) -
         context.fail("Missing argument 'STEP'.")
     if params["sure"] and not kit_params["request"]:
         context.fail("--yes needs RUN and STEP, or --request ID; '-o json' lists the ids.")
-    from drengine.app.sign_in import SignIn  # noqa: PLC0415 - only this form opens the kit
     from drengine.cli.decisions.approve_waiting import Choices, answer_waiting  # noqa: PLC0415
+    from drengine.host.sign_in import SignIn  # noqa: PLC0415 - only this form opens the kit
 
     keys = {name: params[name] for name in _KEY_OPTIONS}
     person = ActingPerson(params["name"] or "", params["role"])

@@ -17,25 +17,7 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.decisions import waiting
-from drengine.app.decisions.approve import GateAnswer
-from drengine.app.decisions.offline import check_offline_answer, sign_answer
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.decisions.waiting import AnswerOutcome, OpenGate
-from drengine.app.home import Home
-from drengine.app.incident.watch import (
-    IDLE_MS,
-    LONGEST_MS,
-    IncidentWatch,
-    UnlockedKey,
-    find_open_run,
-    machine_time_ms,
-)
-from drengine.app.kit.carried import open_with_files
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
-from drengine.ceremony.documents.spoken import compare_words
+from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.cli.decisions.request_text import request_text
@@ -44,13 +26,31 @@ from drengine.cli.decisions.signer import signer_from_options
 from drengine.cli.kit.options import can_ask
 from drengine.cli.kit.person import TerminalPerson as KeyOwner
 from drengine.cli.terminal import Terminal
-from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable
-from drengine.kit.call import KitCall
-from drengine.model.times import SKEW_MS, describe_clock_ahead
-from drengine.system import discard_input, has_input
-from drengine.text import spell_ms
-from drengine.trust.approvers import Approver
-from drengine.trust.signatures import Signer
+from drengine.common.errors import GuardError, InputError, KitRefused, KitUnavailable
+from drengine.common.system import discard_input, has_input
+from drengine.common.text import spell_ms
+from drengine.common.times import SKEW_MS, describe_clock_ahead
+from drengine.engine.trust.approvers import Approver
+from drengine.engine.trust.signatures import Signer
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.format.call import KitCall
+from drengine.kit.kit import Kit
+from drengine.kit.open_from_request import open_with_files
+from drengine.kit.options import KitOptions
+from drengine.recover.incident.watch import (
+    IDLE_MS,
+    LONGEST_MS,
+    IncidentWatch,
+    UnlockedKey,
+    find_open_run,
+    machine_time_ms,
+)
+from drengine.runs.decisions import waiting
+from drengine.runs.decisions.approve import GateAnswer
+from drengine.runs.decisions.offline import check_offline_answer, sign_answer
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.decisions.waiting import AnswerOutcome, OpenGate
 
 _OFFER_TIMEOUT_MS: Final = 60_000
 """A program at a pseudo-terminal may not expect the offer to keep waiting, and must not hang."""

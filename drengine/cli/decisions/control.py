@@ -8,21 +8,6 @@ from typing import Final
 
 import click
 
-from drengine.app.decisions.control import (
-    Cancellation,
-    cancel_run,
-    continue_run,
-    pause_run,
-    roll_back,
-    take_over,
-)
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.run_link import kit_link
-from drengine.app.status.next_commands import adopt_commands, after_signal, resume_command
-from drengine.app.status.notices import RemainingChange, remaining_changes, signal_json, signal_text
-from drengine.app.status.view import RunView, read_run
 from drengine.cli import output
 from drengine.cli.asking import confirm
 from drengine.cli.decisions.sent import show_sent
@@ -31,10 +16,30 @@ from drengine.cli.options import reason_option, record_answers_option
 from drengine.cli.runs.arguments import run_argument, run_or_latest, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.shell import command
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.engine.journal.store import JournalStore
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
+from drengine.kit.run_link import kit_link
+from drengine.runs.decisions.control import (
+    Cancellation,
+    cancel_run,
+    continue_run,
+    pause_run,
+    roll_back,
+    take_over,
+)
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.next_commands import adopt_commands, after_signal, resume_command
+from drengine.runs.status.notices import (
+    RemainingChange,
+    remaining_changes,
+    signal_json,
+    signal_text,
+)
+from drengine.runs.status.view import RunView, read_run
 
 _TOO_LATE_TO_ROLL_BACK: Final = (
     "'drengine rollback' instead of the cancel would have undone this, as far as possible; after"
@@ -84,7 +89,7 @@ def cancel_command(
     has a kit, the command then records the cancellation there with your key. With --yes or without
     a terminal, that needs --passphrase.
     """
-    from drengine.app.runs.taken_over import refuse_if_taken_over  # noqa: PLC0415 - lazy for --help
+    from drengine.runs.drive.taken_over import refuse_if_taken_over  # noqa: PLC0415 - lazy for --help
 
     home = Home.from_environment()
     with home.open() as store:
@@ -120,7 +125,7 @@ def _copy_to_kit(
     """
     if not kit_link(store, run):
         return False
-    from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
+    from drengine.runs.drive.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
 
     terminal = Terminal(home)
     access = kit_access(home, KitOptions(), passphrase, output_format)

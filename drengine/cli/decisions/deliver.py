@@ -7,18 +7,18 @@ from pathlib import Path
 
 import click
 
-from drengine.app.decisions.deliver import RESTORE_BLOB, share_holders, submit_delivery
-from drengine.app.decisions.request import Scripts, waiting_scripts, write_request, write_scripts
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.kit.run_link import kit_link
-from drengine.app.status.next_commands import attach_command, command_to_deliver
-from drengine.app.status.view import read_run
 from drengine.cli import output
 from drengine.cli.decisions.signer import joined_identity
 from drengine.cli.runs.arguments import find_step, run_argument
-from drengine.model.ids import root_of
-from drengine.shell import command
+from drengine.common.ids import root_of
+from drengine.common.shell import command
+from drengine.host.home import Home
+from drengine.kit.run_link import kit_link
+from drengine.runs.decisions.deliver import RESTORE_BLOB, share_holders, submit_delivery
+from drengine.runs.decisions.request import Scripts, waiting_scripts, write_request, write_scripts
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.next_commands import attach_command, command_to_deliver
+from drengine.runs.status.view import read_run
 
 
 @click.command("request")

@@ -7,16 +7,16 @@ from pathlib import Path
 import click
 
 from drengine.actions.deliveries import MAX_FILE_BYTES
-from drengine.app.decisions.note import add_note, describe_times, record_incident_times
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.decisions.sent import command_after_note, show_sent
 from drengine.cli.options import reason_option
 from drengine.cli.runs.arguments import run_argument, run_to_act_on
 from drengine.cli.terminal import Terminal
-from drengine.files import read_file
-from drengine.model.ids import root_of
+from drengine.common.files import read_file
+from drengine.common.ids import root_of
+from drengine.host.home import Home
+from drengine.runs.decisions.note import add_note, describe_times, record_incident_times
+from drengine.runs.decisions.submit import ActingPerson
 
 
 @click.command("note")

@@ -13,7 +13,21 @@ from typing import Final
 
 import click
 
-from drengine.app.decisions.override import (
+from drengine.cli import output, streams
+from drengine.cli.asking import ask
+from drengine.cli.decisions.sent import show_sent
+from drengine.cli.options import named_values
+from drengine.cli.runs.arguments import find_step, run_argument
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import InputError
+from drengine.common.ids import RunId
+from drengine.common.system import discard_input
+from drengine.common.text import one_line
+from drengine.common.times import utc_seconds
+from drengine.engine.state.run import StepState, StepStatus
+from drengine.host.home import Home
+from drengine.runbook.needed_outputs import TYPE_NAMES, read_output
+from drengine.runs.decisions.override import (
     HoldingGate,
     Resolution,
     SkipImpact,
@@ -25,23 +39,9 @@ from drengine.app.decisions.override import (
     skip,
     unknown_output_warnings,
 )
-from drengine.app.decisions.submit import ActingPerson, SubmitResult
-from drengine.app.home import Home
-from drengine.app.status.next_commands import after_signal, outputs_to_set
-from drengine.app.status.view import RunView
-from drengine.cli import output, streams
-from drengine.cli.asking import ask
-from drengine.cli.decisions.sent import show_sent
-from drengine.cli.options import named_values
-from drengine.cli.runs.arguments import find_step, run_argument
-from drengine.errors import InputError
-from drengine.model.canonical import JsonObject
-from drengine.model.ids import RunId
-from drengine.model.run import StepState, StepStatus
-from drengine.model.times import utc_seconds
-from drengine.runbook.needed_outputs import TYPE_NAMES, read_output
-from drengine.system import discard_input
-from drengine.text import one_line
+from drengine.runs.decisions.submit import ActingPerson, SubmitResult
+from drengine.runs.status.next_commands import after_signal, outputs_to_set
+from drengine.runs.status.view import RunView
 
 _reporter_option = click.option(
     "--as", "name", help="Who reports this; by default the current user."

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator
 
 import click
 
-from drengine.app.decisions.offline import RequestFile
-from drengine.app.decisions.question import request_lines
 from drengine.cli import output
-from drengine.model.findings import format_count
-from drengine.model.run import SECOND_PERSON
-from drengine.text import one_line
+from drengine.common.text import one_line
+from drengine.engine.state.run import SECOND_PERSON
+from drengine.runbook.types.findings import format_count
+from drengine.runs.decisions.offline import RequestFile
+from drengine.runs.decisions.question import request_lines
 
 details_option = click.option(
     "--details", is_flag=True, help="Also show every signed fact, and the checks that passed."

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from drengine.app.decisions.submit import SubmitResult
-from drengine.app.status.next_commands import next_commands
-from drengine.app.status.view import RunView
 from drengine.cli import output
+from drengine.common.canonical_json import JsonObject
+from drengine.common.shell import command
 from drengine.engine.core.signals import Reason
-from drengine.model.canonical import JsonObject
-from drengine.shell import command
+from drengine.runs.decisions.submit import SubmitResult
+from drengine.runs.status.next_commands import next_commands
+from drengine.runs.status.view import RunView
 
 NOT_ACCEPTED: Final = 8
 """The exit code for a signal that is recorded, but does not count."""

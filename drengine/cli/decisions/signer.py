@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli.options import options
 from drengine.cli.terminal import Terminal, note_key_storage
-from drengine.errors import InputError
-from drengine.files import read_file
-from drengine.shell import command
-from drengine.trust.signatures import Signer, cms_signer, key_signer, ssh_signer
+from drengine.common.errors import InputError
+from drengine.common.files import read_file
+from drengine.common.shell import command
+from drengine.engine.trust.signatures import Signer, cms_signer, key_signer, ssh_signer
+from drengine.host.home import Home
 
 if TYPE_CHECKING:
-    from drengine.app.kit.identity import Identity
+    from drengine.kit.identity import Identity
 
 DEFAULT_VALID: Final = "8h"
 
@@ -58,7 +58,7 @@ def check_keys(**keys: Any) -> None:
 
 def joined_identity(home: Home) -> Identity | None:
     """Return the person who has joined a kit in this state directory; None if no one has."""
-    from drengine.app.kit.identity import read_identity  # noqa: PLC0415 - loads the key formats
+    from drengine.kit.identity import read_identity  # noqa: PLC0415 - loads the key formats
 
     return read_identity(home)
 
@@ -112,8 +112,8 @@ def open_key(path: Path, passphrase: str | None) -> Any:
         Waiting: the passphrase is not available.
         InputFileError: the key cannot be opened.
     """
-    from drengine.app.secrets import SecretResolver  # noqa: PLC0415 - only where a key is used
-    from drengine.trust.keys import load_key  # noqa: PLC0415 - as above
+    from drengine.engine.trust.keys import load_key  # noqa: PLC0415 - as above
+    from drengine.host.secrets import SecretResolver  # noqa: PLC0415 - only where a key is used
 
     # A missing file is reported before anyone types its passphrase.
     hint = command("Check the path, or make a key: drengine key init {}", path)
@@ -127,14 +127,14 @@ def open_key(path: Path, passphrase: str | None) -> Any:
 
 def _load_ssh_signer(path: Path) -> Signer:
     """Return a signer for an SSH key. `path` is its `.pub` file, or the key next to that file."""
-    from drengine.trust.keys import public_text  # noqa: PLC0415 - on this path only
+    from drengine.engine.trust.keys import public_text  # noqa: PLC0415 - on this path only
 
     public = path if path.suffix == ".pub" else path.with_name(f"{path.name}.pub")
     return ssh_signer(path, public_text(read_file(public, "the public SSH key")))
 
 
 def _load_certificate_signer(certificate: Path, key: str) -> Signer:
-    from drengine.trust.keys import extract_public_key  # noqa: PLC0415 - on this path only
+    from drengine.engine.trust.keys import extract_public_key  # noqa: PLC0415 - on this path only
 
     certificate_text = extract_public_key(read_file(certificate, "the certificate"))
     return cms_signer(certificate, certificate_text, key)

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.runs.arguments import complete_run, run_argument, run_to_act_on
-from drengine.model.ids import RunId
-from drengine.model.runbook import RunClass
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.runbook import RunClass
 
 if TYPE_CHECKING:
-    from drengine.app.incident.task_list import TaskList
+    from drengine.recover.incident.task_list import TaskList
 
 _SCHEMA: Final = "drengine/corrective-actions/v1"
 
@@ -54,10 +54,10 @@ def _open_tasks(
     `names` are the ids that the command was given. If all of them are corrective actions, which the
     kit doesn't store, the `kit` options are ignored.
     """
-    from drengine.app.evidence.corrective_actions import is_task_name  # noqa: PLC0415 - loads the evidence
-    from drengine.app.incident.task_list import open_task_list  # noqa: PLC0415 - loads the kit
     from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - as above
     from drengine.cli.terminal import Terminal  # noqa: PLC0415 - not for --help
+    from drengine.recover.incident.task_list import open_task_list  # noqa: PLC0415 - loads the kit
+    from drengine.runs.reports.corrective_actions import is_task_name  # noqa: PLC0415 - loads the evidence
 
     if names and not any(map(is_task_name, names)):
         kit = KitOptions(has_file=False)
@@ -75,7 +75,7 @@ def list_command(*, everything: bool, kit: KitOptions, output_format: str) -> in
     With a kit, these include the incidents of other machines; no run is imported. What is overdue
     is marked. Close a task with `drengine actions close`.
     """
-    from drengine.app.evidence.corrective_actions import list_actions  # noqa: PLC0415 - loads the evidence
+    from drengine.runs.reports.corrective_actions import list_actions  # noqa: PLC0415 - loads the evidence
 
     with _open_tasks(kit, output_format) as task_list:
         all_rows = list_actions(task_list.home, task_list.read(), include_closed=everything)
@@ -133,7 +133,7 @@ def _format_tasks(tasks: Sequence[dict[str, Any]], classes: Mapping[str, str]) -
 @output.output_option
 def show_command(*, name: str, kit: KitOptions, output_format: str) -> int:
     """Show action or manual task NAME with its history."""
-    from drengine.app.evidence.corrective_actions import get_action  # noqa: PLC0415 - loads the evidence
+    from drengine.runs.reports.corrective_actions import get_action  # noqa: PLC0415 - loads the evidence
 
     with _open_tasks(kit, output_format, [name]) as task_list:
         row = get_action(task_list.home, task_list.read(), name)
@@ -157,7 +157,7 @@ def add_command(
     *, title: str, owner: str, due: str, run: str, lesson: str, output_format: str
 ) -> int:
     """Open a corrective action: TITLE says what must be corrected."""
-    from drengine.app.evidence.corrective_actions import NewAction, add_action  # noqa: PLC0415 - loads the evidence
+    from drengine.runs.reports.corrective_actions import NewAction, add_action  # noqa: PLC0415 - loads the evidence
 
     home = Home.from_environment()
     action = NewAction(title, owner, due, lesson)
@@ -181,7 +181,7 @@ def none_command(*, run: str, by: str, note: str, output_format: str) -> int:
     Its evidence then also supports controls that ask for corrective actions. This is refused
     for a run with deviations: each needs an action, even if it only says "none is possible".
     """
-    from drengine.app.evidence.corrective_actions import record_no_action  # noqa: PLC0415 - loads the evidence
+    from drengine.runs.reports.corrective_actions import record_no_action  # noqa: PLC0415 - loads the evidence
 
     home = Home.from_environment()
     run_id = _find_run(home, run)
@@ -210,7 +210,7 @@ def _add_status_command(verb: str, status: str, help_text: str) -> None:
         passphrase: str | None,
         output_format: str,
     ) -> int:
-        from drengine.app.evidence.corrective_actions import get_action, set_statuses  # noqa: PLC0415 - loads the evidence
+        from drengine.runs.reports.corrective_actions import get_action, set_statuses  # noqa: PLC0415 - loads the evidence
 
         with _open_tasks(kit, output_format, names, passphrase) as task_list:
             home = task_list.home

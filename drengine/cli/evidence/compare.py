@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.store import find_run
 from drengine.cli import output
 from drengine.cli.options import option_ms
 from drengine.cli.runs.arguments import run_argument
 from drengine.cli.terminal import Terminal
+from drengine.host.home import Home
+from drengine.host.store import find_run
 
 if TYPE_CHECKING:
     from drengine.evidence.report.compare import Covered
@@ -31,7 +31,7 @@ def coverage_command(*, every: str, overdue: bool, count_lab: bool, output_forma
     A run in a lab does not test your real systems: it is listed, but a control that was tested
     only in a lab stays overdue, unless you give --count-lab.
     """
-    from drengine.app.evidence.compare import coverage  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.compare import coverage  # noqa: PLC0415 - loads the evidence rules
 
     home = Home.from_environment()
     every_ms = option_ms("--every", every)
@@ -105,7 +105,7 @@ def _format_coverage(
 @output.output_option
 def diff_command(*, run: str, other: str, output_format: str) -> int:
     """Compare RUN with OTHER: verdict, objectives, criteria, time of each step."""
-    from drengine.app.evidence.compare import compare_runs  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.compare import compare_runs  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.text import duration  # noqa: PLC0415 - as above
 
     with Home.from_environment().open(only_reads=True) as store:
@@ -145,7 +145,7 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
 @output.output_option
 def trends_command(*, output_format: str) -> int:
     """Show times, deviations and slowest steps of every run in this state directory."""
-    from drengine.app.evidence.compare import trends  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.compare import trends  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.text import duration, utc  # noqa: PLC0415 - as above
 
     home = Home.from_environment()

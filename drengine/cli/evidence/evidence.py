@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.decisions.signer import (
     check_keys,
@@ -22,7 +20,9 @@ from drengine.cli.evidence.report import interval_ms
 from drengine.cli.options import auth_option, test_every_option
 from drengine.cli.runs.arguments import run_or_latest, run_to_act_on
 from drengine.cli.terminal import Terminal
-from drengine.shell import command
+from drengine.common.shell import command
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -102,9 +102,9 @@ def seal_command(
     """
     if bool(without) != bool((reason or "").strip()):
         raise click.UsageError("--without DIGEST and --reason TEXT go together.")
-    from drengine.app.evidence.seal import SealOptions, seal  # noqa: PLC0415 - loads the evidence
-    from drengine.app.kit.sealer import warn_unless_sealer  # noqa: PLC0415 - as above
-    from drengine.trust.signatures import key_signer  # noqa: PLC0415 - as above
+    from drengine.engine.trust.signatures import key_signer  # noqa: PLC0415 - as above
+    from drengine.kit.sealer import warn_unless_sealer  # noqa: PLC0415 - as above
+    from drengine.runs.reports.seal import SealOptions, seal  # noqa: PLC0415 - loads the evidence
 
     home = Home.from_environment()
     member = None
@@ -140,7 +140,7 @@ def seal_command(
 
 def _sign_with_hsm(home: Home, folder: Path, key: str, auth: AuthKind) -> str:
     """Sign a bundle's manifest with a key in the recovered HSM, and return which key signed."""
-    from drengine.app.evidence.hsm_sign import sign_by_hsm  # noqa: PLC0415 - loads Azure's libraries
+    from drengine.evidence.operations.hsm_sign import sign_by_hsm  # noqa: PLC0415 - loads Azure's libraries
 
     return sign_by_hsm(home, folder, key, SignIn(auth), Terminal(home))
 
@@ -251,7 +251,7 @@ def _add_statement(
     The seal stays valid. `statement` has the fields of a `ReviewRequest`, and `key_options` the
     values of the options that name the signing key.
     """
-    from drengine.app.evidence.review import ReviewRequest, add_review  # noqa: PLC0415 - loads the evidence
+    from drengine.evidence.operations.review import ReviewRequest, add_review  # noqa: PLC0415 - loads the evidence
 
     check_keys(**key_options)
     request = ReviewRequest(**statement)
@@ -310,7 +310,7 @@ def redact_command(
 @output.output_option
 def check_command(*, folder: Path, trust: Path, output_format: str) -> int:
     """List the records in a redacted FOLDER, and verify that each was in the sealed bundle."""
-    from drengine.app.evidence.verify import verify_redacted  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.verify import verify_redacted  # noqa: PLC0415 - loads the evidence rules
 
     disclosure = verify_redacted(folder, trust)
     if output_format == "json":
@@ -353,8 +353,8 @@ def archive_command(
     are verified, too; without it drengine only checks that files, journals and seal agree, not
     whose key sealed them.
     """
-    from drengine.app.evidence.archive import ArchiveRequest, archive  # noqa: PLC0415 - loads Azure's libraries
-    from drengine.model.addresses import azblob_address  # noqa: PLC0415 - as above
+    from drengine.common.addresses import azblob_address  # noqa: PLC0415 - as above
+    from drengine.evidence.operations.archive import ArchiveRequest, archive  # noqa: PLC0415 - loads Azure's libraries
 
     address = azblob_address(address)
     request = ArchiveRequest(address=address, trust=trust, **given)

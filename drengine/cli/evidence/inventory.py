@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.estate_tenant import follow_hsm
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.options import auth_option
 from drengine.cli.output import output_option
 from drengine.cli.terminal import Terminal
-from drengine.model.findings import format_names
-from drengine.model.inventory import ConsumerEntry
+from drengine.estate.inventory import ConsumerEntry
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.findings import format_names
 
 if TYPE_CHECKING:
-    from drengine.app.evidence.inventory import TakenInventory
     from drengine.azure.ports import AuthKind
+    from drengine.protect.readiness.take_inventory import TakenInventory
 
 _MOST_NOTES: Final = 20
 
@@ -59,8 +59,8 @@ def inventory_command(*, out: Path, auth: AuthKind, output_format: str, **given:
     backup: a recovery is checked against it. It contains only public data. Apart from reading,
     it only asks the HSM to encrypt one test value with each key.
     """
-    from drengine.app.evidence.inventory import InventoryRequest, write_inventory  # noqa: PLC0415 - loads Azure's libraries
-    from drengine.app.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
+    from drengine.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
+    from drengine.protect.readiness.take_inventory import InventoryRequest, write_inventory  # noqa: PLC0415 - loads Azure's libraries
 
     home = Home.from_environment()
     hsm = given["hsm"]
@@ -117,7 +117,7 @@ def format_counts(counts: Mapping[str, int]) -> str:
 
 def _format_switchability(consumers: Iterable[ConsumerEntry]) -> Iterator[str]:
     """Yield a line for each kind of consumer: whether it could be switched to another HSM."""
-    from drengine.model.consumers import kind_of  # noqa: PLC0415 - `--help` doesn't need it
+    from drengine.estate.consumers.kinds import kind_of  # noqa: PLC0415 - `--help` doesn't need it
 
     kinds = Counter(str(consumer["type"]) for consumer in consumers)
     for name, count in sorted(kinds.items()):

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from drengine.app.estate_tenant import follow_hsm
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.terminal import Terminal
-from drengine.model.findings import format_count, format_names
-from drengine.text import one_line
+from drengine.common.text import one_line
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.findings import format_count, format_names
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -36,7 +36,7 @@ def print_readiness(
 
     An HSM isn't ready if it has an open finding, or if its kit can't be read.
     """
-    from drengine.app.evidence.readiness import ReadinessRequest, assess_readiness  # noqa: PLC0415 - loads the evidence rules
+    from drengine.protect.readiness.assess import ReadinessRequest, assess_readiness  # noqa: PLC0415 - loads the evidence rules
 
     home = Home.from_environment()
     request = ReadinessRequest(check_every_ms, drill_every_ms, hsm, page, inventory, kit)
@@ -85,8 +85,8 @@ def accept(
     Raises:
         InputError: a name doesn't match exactly one finding, or the signer is no operator.
     """
-    from drengine.app.evidence.readiness import accept_findings  # noqa: PLC0415 - loads the evidence rules
     from drengine.cli.kit.person import TerminalPerson  # noqa: PLC0415 - loads cryptography
+    from drengine.protect.readiness.assess import accept_findings  # noqa: PLC0415 - loads the evidence rules
 
     person = TerminalPerson(Home.from_environment(), passphrase)
     rows = accept_findings(
@@ -112,8 +112,8 @@ def print_standby(hsm: str, auth: AuthKind, output_format: str) -> int:
     Raises:
         InputError: the HSM is no longer the production HSM, or has no standby that is ready.
     """
-    from drengine.app.evidence.standby import check_standby  # noqa: PLC0415 - loads Azure's libraries
-    from drengine.app.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
+    from drengine.kit.config_file import configured_hsm  # noqa: PLC0415 - not for --help
+    from drengine.protect.readiness.standby import check_standby  # noqa: PLC0415 - loads Azure's libraries
 
     home = Home.from_environment()
     estate_hsm = configured_hsm(KitOptions().config_path, hsm)

@@ -8,29 +8,29 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
-from drengine.app.store import find_run
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import auth_option, option_ms, test_every_option
 from drengine.cli.runs.arguments import run_or_latest
 from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
-from drengine.errors import VerificationError
+from drengine.common.errors import VerificationError
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.estate.recovery.outcome import qualify_verdict
 from drengine.evidence.text import protection_sentence
-from drengine.model.findings import format_count
-from drengine.model.outcome import qualify_verdict
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.host.store import find_run
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.findings import format_count
 
 if TYPE_CHECKING:
-    from drengine.app.evidence.verify import IncidentCheck, IncidentOutcome
     from drengine.azure.ports import AuthKind
     from drengine.evidence.bundle.verify_bundle import BundleReport
     from drengine.evidence.bundle.verify_folder import VerifyReport
-    from drengine.model.facts import EvidenceFacts
+    from drengine.evidence.facts.types import EvidenceFacts
+    from drengine.evidence.operations.verify import IncidentCheck, IncidentOutcome
 
 
 @click.command("report")
@@ -61,9 +61,9 @@ def report_command(
     checked without drengine: see its README.txt. It isn't signed; `drengine evidence seal` writes
     a signed one. You can write both kinds of report before a run has ended.
     """
-    from drengine.app.evidence.report import write_report  # noqa: PLC0415 - loads the templates
-    from drengine.app.incident.report import report_incident  # noqa: PLC0415 - as above
     from drengine.evidence.bundle.folder import TERRAFORM  # noqa: PLC0415 - as above
+    from drengine.recover.incident.report import report_incident  # noqa: PLC0415 - as above
+    from drengine.runs.reports.report import write_report  # noqa: PLC0415 - loads the templates
 
     home = Home.from_environment()
     if out is not None:
@@ -132,8 +132,8 @@ def verify_command(
     losses that follow from them. With --trust, every run must be sealed. Exits with 0 if
     everything is correct, otherwise with 9.
     """
-    from drengine.app.evidence.verify import kit_trust, verify, verify_incident  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.incident import is_incident_folder  # noqa: PLC0415 - as above
+    from drengine.evidence.operations.verify import kit_trust, verify, verify_incident  # noqa: PLC0415 - loads the evidence rules
 
     # Choose the trusted keys: the folder of --trust, or else the kit's.
     is_trust_given = trust is not None
@@ -279,8 +279,8 @@ def _run_json(folder: Path, report: VerifyReport | BundleReport, names_from: str
 
     `names_from` says where the sealer's name was looked up: in a trust folder or in the kit.
     """
-    from drengine.app.evidence.verify import break_glass_uses  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - as above
+    from drengine.evidence.operations.verify import break_glass_uses  # noqa: PLC0415 - loads the evidence rules
     from drengine.evidence.report.outcome import losses_of  # noqa: PLC0415 - as above
 
     document: dict[str, Any] = {

@@ -8,15 +8,15 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.output import output_option
 from drengine.cli.terminal import Terminal
+from drengine.common.files import replace_file
+from drengine.common.shell import command
+from drengine.common.text import one_line
 from drengine.evidence.text import utc
-from drengine.files import replace_file
 from drengine.fleet.campaigns import read_report, start_campaign, stop_campaigns
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.host.home import Home
 
 _EXIT_MISSED: Final = 10
 

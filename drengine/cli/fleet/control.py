@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
-from drengine.app.home import Home
 from drengine.cli import output
 from drengine.cli.output import output_option
 from drengine.fleet.open import drain
 from drengine.fleet.release import hold_all, release
+from drengine.host.home import Home
 
 _NEXT_LINE = "Next: drengine fleet status"
 

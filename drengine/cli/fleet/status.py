@@ -10,19 +10,19 @@ from typing import Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.runs.holds import ADVICE
-from drengine.app.status.home_runs import routine_summary
-from drengine.app.status.summary import Overview, RunSummary
-from drengine.app.status.view import step_name
 from drengine.cli import output
 from drengine.cli.output import output_option
+from drengine.common.shell import command
+from drengine.common.text import one_line, spell_ms
 from drengine.fleet.board import Board, read_board
 from drengine.fleet.open import NO_WORKER, open_fleet
-from drengine.model.findings import format_count
-from drengine.runbook.in_words import role_in_words
-from drengine.shell import command
-from drengine.text import one_line, spell_ms
+from drengine.host.home import Home
+from drengine.runbook.expressions.in_words import role_in_words
+from drengine.runbook.types.findings import format_count
+from drengine.runs.drive.fleet_holds import ADVICE
+from drengine.runs.history.home_runs import routine_summary
+from drengine.runs.status.summary import Overview, RunSummary
+from drengine.runs.status.view import step_name
 
 _MAX_WAITS_SHOWN: Final = 3
 

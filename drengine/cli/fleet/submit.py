@@ -7,15 +7,15 @@ from typing import Any
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.options import auth_option
 from drengine.cli.output import output_option
 from drengine.cli.runs.arguments import run_to_act_on
 from drengine.cli.runs.run import copying_options, notify_option, starting_options
 from drengine.cli.terminal import Terminal
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.runs.drive.options import Outputs, Start
 
 
 @click.command("submit")

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.sign_in import AUTH_KINDS
 from drengine.cli.options import record_answers_option
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError
-from drengine.installation import install_command
+from drengine.common.errors import InputError
+from drengine.common.installation import install_command
+from drengine.host.sign_in import AUTH_KINDS
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -1,6 +1,6 @@
 """Set up the protection of an HSM: `drengine init`.
 
-This module asks and prints; `app.init.set_up.set_up` does the work.
+This module asks and prints; `protect.init.set_up.set_up` does the work.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.init.request import InitOutcome, InitQuestion, InitRequest, Setup
-from drengine.app.kit.identity import read_identity
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal
-from drengine.errors import UsageError
-from drengine.model.addresses import hsm_name
-from drengine.model.findings import format_count
-from drengine.shell import command
+from drengine.common.addresses import hsm_name
+from drengine.common.errors import UsageError
+from drengine.common.shell import command
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.identity import read_identity
+from drengine.protect.init.request import InitOutcome, InitQuestion, InitRequest, Setup
+from drengine.runbook.types.findings import format_count
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -75,7 +75,7 @@ _estate_options = options(
 
 @dataclass(slots=True)
 class _InitUser(TerminalPerson):
-    """Implements `app.init.request.User` at a terminal, or with the options of a script.
+    """Implements `protect.init.request.User` at a terminal, or with the options of a script.
 
     Attributes:
         can_answer: a person is at the terminal.
@@ -146,7 +146,7 @@ def init_command(
       drengine init --kit ADDRESS --words '...'     on a new machine: write drengine.yaml again
       drengine init --new-kit --kit ADDRESS         when too few owners are left
     """
-    from drengine.app.init.set_up import set_up  # noqa: PLC0415 - not for --help
+    from drengine.protect.init.set_up import set_up  # noqa: PLC0415 - not for --help
 
     home = Home.from_environment()
     user = _InitUser(

@@ -1,6 +1,6 @@
 """Create a person's key and ask to be admitted to a kit: `drengine join`.
 
-This module asks and prints; `app.kit.join` does the work.
+This module asks and prints; `kit.join` does the work.
 """
 
 from __future__ import annotations
@@ -14,23 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drengine.app.ceremony.own_files import remember_own_files
-from drengine.app.home import Home
-from drengine.app.keys import public_key_of
-from drengine.app.kit import join
-from drengine.app.kit.identity import (
-    Identity,
-    read_identity,
-    save_identity,
-    signing_key_file,
-    valid_name,
-)
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import KitUse
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.roles import gates_of, known_roles, parse_roles
-from drengine.app.secrets import SecretResolver
-from drengine.app.sign_in import SignIn
 from drengine.ceremony.documents.domain import SecurityDomain
 from drengine.ceremony.documents.register import ACKNOWLEDGEMENT
 from drengine.ceremony.workers.messages import KeySource, TokenSource
@@ -42,12 +25,29 @@ from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
 from drengine.cli.terminal import Terminal, warn_of_system
-from drengine.errors import KitRefused, KitUnavailable, ShareError, UsageError
-from drengine.files import require_file, require_new, typed_path, write_new
-from drengine.kit.people import JoinRequest, is_admitted, read_request
-from drengine.kit.version import OWNER
-from drengine.shell import command
-from drengine.system import IS_WINDOWS
+from drengine.common.errors import KitRefused, KitUnavailable, ShareError, UsageError
+from drengine.common.files import require_file, require_new, typed_path, write_new
+from drengine.common.shell import command
+from drengine.common.system import IS_WINDOWS
+from drengine.host.home import Home
+from drengine.host.secrets import SecretResolver
+from drengine.host.sign_in import SignIn
+from drengine.host.signing_keys import public_key_of
+from drengine.kit import join
+from drengine.kit.format.members import JoinRequest, is_admitted, read_request
+from drengine.kit.format.version import OWNER
+from drengine.kit.identity import (
+    Identity,
+    read_identity,
+    save_identity,
+    signing_key_file,
+    valid_name,
+)
+from drengine.kit.kit import Kit
+from drengine.kit.open import KitUse
+from drengine.kit.options import KitOptions
+from drengine.kit.roles import gates_of, known_roles, parse_roles
+from drengine.runs.custodians.own_files import remember_own_files
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

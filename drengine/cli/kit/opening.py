@@ -7,15 +7,15 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from typing import Final
 
-from drengine.app.home import Home
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.storage import kit_address
-from drengine.app.sign_in import SignIn
 from drengine.cli.asking import read_or_ask
 from drengine.cli.terminal import Terminal
-from drengine.errors import KitUnavailable
+from drengine.common.errors import KitUnavailable
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.kit import Kit
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.storage import kit_address
 
 _ADDRESS_QUESTION: Final = "The kit's address"
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import click
 
-from drengine.app.kit.options import KitOptions
 from drengine.cli import output
 from drengine.cli.options import options
+from drengine.kit.options import KitOptions
 
 config_option = click.option(
     "--config",
@@ -91,7 +91,7 @@ def correct_words(typed: str, digests: Sequence[str]) -> str:
     `digests` are those of the kit's versions. Returns the last words that were typed. An empty
     answer ends the prompts, so the result may not match.
     """
-    from drengine.ceremony.documents.spoken import compare_words  # noqa: PLC0415 - not for --help
+    from drengine.ceremony.documents.spoken_code import compare_words  # noqa: PLC0415 - not for --help
 
     for attempt in count(1):
         comparison = compare_words(typed, digests, accept_digits=True)

@@ -1,6 +1,6 @@
 """List, admit and remove the people of a kit: `drengine people`.
 
-This module asks and prints; `app.kit.people` does the work.
+This module asks and prints; `kit.manage_people` does the work.
 """
 
 from __future__ import annotations
@@ -16,37 +16,31 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit import people, publish
-from drengine.app.kit.config_file import require_unambiguous
-from drengine.app.kit.identity import create_job_key, job_key_file, read_identity
-from drengine.app.kit.join import submit
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.lock import lock_path, write_lock
-from drengine.app.kit.open import KitUse
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.review import changes_to_sign, new_cards_advice
-from drengine.app.kit.roles import (
-    gates_of,
-    known_roles,
-    parse_roles,
-    roles_with_counts,
-    unfilled_roles,
-)
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.asking import ask, read_or_ask
 from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import can_ask, kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
-from drengine.errors import InputError, KitUnavailable, UsageError
-from drengine.files import read_file, typed_path
-from drengine.kit.people import JoinRequest, is_admitted
-from drengine.kit.version import OPERATOR, OWNER, Content, Version
-from drengine.model.runbook import Gate
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.common.errors import InputError, KitUnavailable, UsageError
+from drengine.common.files import read_file, typed_path
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit import manage_people, publish
+from drengine.kit.config_file import require_unambiguous
+from drengine.kit.format.members import JoinRequest, is_admitted
+from drengine.kit.format.version import OPERATOR, OWNER, Content, Version
+from drengine.kit.identity import create_job_key, job_key_file, read_identity
+from drengine.kit.join import submit
+from drengine.kit.kit import Kit
+from drengine.kit.lock import lock_path, write_lock
+from drengine.kit.open import KitUse
+from drengine.kit.options import KitOptions
+from drengine.kit.review import changes_to_sign, new_cards_advice
+from drengine.kit.roles import gates_of, known_roles, parse_roles, roles_with_counts, unfilled_roles
+from drengine.runbook.types.runbook import Gate
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -127,7 +121,7 @@ def people_command(
         if was_owner and not opened.problem:
             _update_copies(opened, version_before)
         if export:
-            for folder in people.export_folders(opened, export):
+            for folder in manage_people.export_folders(opened, export):
                 output.say_to_stderr(f"✓ Wrote {folder}")
         listing = _people_json(opened, gates)
         lines = list(_format_people(listing))
@@ -217,18 +211,18 @@ def _apply_options(
 
 def _parse_people_changes(
     kit: Kit, changes: dict[str, Any], roles: Sequence[str], *, asks: bool
-) -> people.PeopleChanges:
+) -> manage_people.PeopleChanges:
     """Parse the options in `changes` into admissions, role changes and removals.
 
     `roles` are the roles that may be given; any role that someone has can also be dropped. With
     `asks`, a wrong code, name or role is asked for again; otherwise it raises an error.
     """
-    requests = people.pending_join_requests(kit)
+    requests = manage_people.pending_join_requests(kit)
     held_roles = [role for member in kit.content.people.register.people for role in member.roles]
     droppable = list(dict.fromkeys((*roles, *held_roles)))
 
     def read_name(typed: str) -> str:
-        return people.require_known_name(kit.content.people, requests, typed.strip())
+        return manage_people.require_known_name(kit.content.people, requests, typed.strip())
 
     def read_roles(pair: str, known: Sequence[str]) -> tuple[str, tuple[str, ...]]:
         name, _, typed = pair.partition("=")
@@ -240,7 +234,7 @@ def _parse_people_changes(
     def read_each(option: str, question: str, read: Callable[[str], T]) -> list[T]:
         return [read_or_ask(text, question, read, can_ask=asks) for text in changes[option]]
 
-    return people.PeopleChanges(
+    return manage_people.PeopleChanges(
         kit.home.clock().now_ms(),
         admit=[
             read_or_ask(code, "The person's code", _code_reader(requests), can_ask=asks)
@@ -259,7 +253,7 @@ def _code_reader(requests: Sequence[JoinRequest], name: str = "") -> Callable[[s
     The function counts its calls, because the error's hint depends on the number of attempts.
     """
     attempts = count(1)
-    return lambda code: people.find_request_by_code(requests, code, next(attempts), name)
+    return lambda code: manage_people.find_request_by_code(requests, code, next(attempts), name)
 
 
 def _signable_proposals(kit: Kit) -> list[publish.VersionProposal]:
@@ -284,10 +278,10 @@ def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[G
     planned_people = publish.proposed_content(kit, owner).people
     requests = [
         request
-        for request in people.pending_join_requests(kit)
+        for request in manage_people.pending_join_requests(kit)
         if not is_admitted(planned_people, request)
     ]
-    people_changes = people.PeopleChanges(kit.home.clock().now_ms())
+    people_changes = manage_people.PeopleChanges(kit.home.clock().now_ms())
     if requests:
         output.say_to_stderr(
             fill(f"Roles: {', '.join(roles_with_counts(gates))}", 98, break_on_hyphens=False)
@@ -300,7 +294,7 @@ def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[G
 
 def _ask_to_admit(
     kit: Kit,
-    wishes: people.PeopleChanges,
+    wishes: manage_people.PeopleChanges,
     name: str,
     requests: Sequence[JoinRequest],
     roles: Sequence[str],
@@ -320,7 +314,7 @@ def _ask_to_admit(
     if request := ask(question, lambda code: read_code(code) if code else None, ""):
         wishes.admit.append(request)
         suggested_roles = request.roles
-        if run := people.incident_started_with(kit, request.key.keyid):
+        if run := manage_people.incident_started_with(kit, request.key.keyid):
             output.say_to_stderr(f"  {name} has started the incident {one_line(run)}.")
             output.say_to_stderr(f"  To sign its journal, {name} needs the role {OPERATOR}.")
             suggested_roles = tuple(dict.fromkeys((*suggested_roles, OPERATOR)))
@@ -339,7 +333,7 @@ def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool)
 
 
 def _sign(
-    kit: Kit, person: TerminalPerson, owner: str, wishes: people.PeopleChanges, *, asks: bool
+    kit: Kit, person: TerminalPerson, owner: str, wishes: manage_people.PeopleChanges, *, asks: bool
 ) -> bool:
     """Show the changes in `wishes`, and sign them as a new version of the kit or as a proposal.
 
@@ -378,7 +372,7 @@ def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
     """Return the kit's people, open requests and proposals, as `-o json` prints them."""
     proposals = [] if kit.problem else _signable_proposals(kit)
     waiting_names = []
-    for request in people.pending_join_requests(kit):
+    for request in manage_people.pending_join_requests(kit):
         is_proposed = any(
             is_admitted(proposal.version.content.people, request) for proposal in proposals
         )
@@ -388,16 +382,16 @@ def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
         "kit": kit.address,
         "version": kit.version.number,
         "words": kit.version.words,
-        "people": [asdict(member) for member in people.list_members(kit)],
+        "people": [asdict(member) for member in manage_people.list_members(kit)],
         # Without their codes: an owner must hear those from the people themselves.
         "waiting": list(dict.fromkeys(waiting_names)),
-        "need_operator_role": people.starters_without_role(kit),
+        "need_operator_role": manage_people.starters_without_role(kit),
         "proposals": [_proposal_json(kit, proposal) for proposal in proposals],
     }
-    outdated = [] if kit.problem else people.outdated_proposals(kit)
+    outdated = [] if kit.problem else manage_people.outdated_proposals(kit)
     listing["outdated"] = [_proposal_json(kit, proposal) for proposal in outdated]
     role_advice = [unfilled.text for unfilled in unfilled_roles(kit, gates)]
-    listing["advice"] = [*role_advice, *people.safety_advice(kit.content)]
+    listing["advice"] = [*role_advice, *manage_people.safety_advice(kit.content)]
     return listing
 
 

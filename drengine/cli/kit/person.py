@@ -8,8 +8,18 @@ from typing import Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.identity import (
+from drengine.cli import output, streams
+from drengine.cli.asking import repeat_until_valid, show_mistake
+from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
+from drengine.common.errors import InputError, UsageError, Waiting
+from drengine.common.files import read_file
+from drengine.common.keyfiles.encryption import require_long_passphrase
+from drengine.common.secret import Secret
+from drengine.engine.trust.keys import PrivateKey, WrongPassphrase, load_key
+from drengine.engine.trust.signatures import Signer, key_signer, ssh_signer
+from drengine.host.home import Home
+from drengine.host.secrets import SecretResolver
+from drengine.kit.identity import (
     Identity,
     create_own_key,
     default_key_file,
@@ -18,16 +28,6 @@ from drengine.app.kit.identity import (
     set_keys_aside,
     valid_name,
 )
-from drengine.app.secrets import SecretResolver
-from drengine.cli import output, streams
-from drengine.cli.asking import repeat_until_valid, show_mistake
-from drengine.cli.terminal import Terminal, confirm_passphrase, note_key_storage
-from drengine.errors import InputError, UsageError, Waiting
-from drengine.files import read_file
-from drengine.keyfiles.encryption import require_long_passphrase
-from drengine.model.secret import Secret
-from drengine.trust.keys import PrivateKey, WrongPassphrase, load_key
-from drengine.trust.signatures import Signer, key_signer, ssh_signer
 
 _TRIES: Final = 3
 _IF_FORGOTTEN: Final = (

@@ -14,13 +14,13 @@ import click
 
 from drengine.cli import output
 from drengine.cli.lab.settings import estate_option, parse_settings
-from drengine.errors import InputFileError
-from drengine.files import read_file
-from drengine.text import utf8_bytes
+from drengine.common.errors import InputFileError
+from drengine.common.files import read_file
+from drengine.common.text import utf8_bytes
 
 if TYPE_CHECKING:
-    from drengine.app.record_answers import RecordedCommand
     from drengine.drills.answer_differences import Difference, LabComparison, Recording
+    from drengine.host.record_answers import RecordedCommand
 
 _MOST_BYTES: Final = 300 * 1024 * 1024
 _MOST_REQUESTS: Final = 3
@@ -99,7 +99,7 @@ def _read_recordings(folder: Path) -> list[_RecordingFile]:
     Raises:
         InputFileError: the folder has no recording, or one of them is invalid.
     """
-    from drengine.app.record_answers import SUFFIX  # noqa: PLC0415 - loads Azure's libraries
+    from drengine.host.record_answers import SUFFIX  # noqa: PLC0415 - loads Azure's libraries
 
     # Issue trackers don't accept .jsonl files, so people attach them as .jsonl.txt.
     files = sorted({*folder.glob(f"*{SUFFIX}"), *folder.glob(f"*{SUFFIX}.txt")})
@@ -117,7 +117,7 @@ def _read_recording(file: Path) -> _RecordingFile:
     Raises:
         InputFileError: the file can't be read, or isn't a header followed by responses.
     """
-    from drengine.app.record_answers import FORMAT  # noqa: PLC0415 - as above
+    from drengine.host.record_answers import FORMAT  # noqa: PLC0415 - as above
 
     data = utf8_bytes(read_file(file, "recorded answers", max_bytes=_MOST_BYTES))
     *lines, last_line = data.split(b"\n")
@@ -136,7 +136,7 @@ def _read_recording(file: Path) -> _RecordingFile:
 
 def _recorded_command(header: dict[str, Any]) -> RecordedCommand:
     """Return the command that a file's first line names; earlier releases named none."""
-    from drengine.app.record_answers import RecordedCommand  # noqa: PLC0415 - as above
+    from drengine.host.record_answers import RecordedCommand  # noqa: PLC0415 - as above
 
     match header.get("command"):
         case {"name": str(name), "flags": list(flags), "has_kit": bool(has_kit)}:

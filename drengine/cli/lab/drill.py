@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.status.view import RunView
 from drengine.cli import output
 from drengine.cli.kit.options import can_ask, config_option
 from drengine.cli.lab.settings import estate_option, parse_settings
 from drengine.cli.options import named_values, record_answers_option
-from drengine.clock import Clock
+from drengine.common.clock import Clock
+from drengine.common.errors import VerificationError
+from drengine.common.text import one_line
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, list_drills
-from drengine.errors import VerificationError
-from drengine.model.people_times import ASSUMPTION
-from drengine.model.records import Record
-from drengine.model.run import RunState
-from drengine.text import one_line
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.people_times import ASSUMPTION
+from drengine.runs.status.view import RunView
 
 if TYPE_CHECKING:
     from drengine.drills.drill import DrillResult
@@ -138,7 +138,7 @@ def drill_command(
         raise click.UsageError("Give either --realtime or --speed, not both.")
     from drengine.cli.crash import crashes_in  # noqa: PLC0415 - lazy for --help
     from drengine.cli.lab.drill_screen import DrillScreen  # noqa: PLC0415 - as above
-    from drengine.drills import drill, watched  # noqa: PLC0415 - as above
+    from drengine.drills import drill, drill_page  # noqa: PLC0415 - as above
     from drengine.drills.processes import Terminated, raise_on_termination  # noqa: PLC0415 - as above
 
     typed_name = name
@@ -150,7 +150,7 @@ def drill_command(
     if realtime:
         speed = 1.0
     elif not speed:
-        speed = watched.SPEED if serve else math.inf
+        speed = drill_page.SPEED if serve else math.inf
     request = drill.DrillRequest(
         folder.absolute(),
         keep,

@@ -10,13 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from drengine.app.status import command_prefix
-from drengine.app.status.board import PHASE_SYMBOLS, Phase, phases_of
-from drengine.app.status.keys_back import keys_back_at
-from drengine.app.status.view import RunView
 from drengine.cli import output
 from drengine.cli.progress import Lines
-from drengine.clock import Clock
+from drengine.common.clock import Clock
+from drengine.common.shell import command
+from drengine.common.text import clock_ms, one_line, shorten, spell_ms
 from drengine.drills.drill import (
     QUICK_CREATION_SECONDS,
     SLOW_CREATION_SECONDS,
@@ -26,12 +24,14 @@ from drengine.drills.drill import (
     Listen,
 )
 from drengine.drills.situations import FULL_RECOVERY, PROTECT_AGAIN
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState
+from drengine.estate.consumers.auto_heal import earliest_deadline_ms
 from drengine.evidence.text import join_names
-from drengine.model.auto_heal import earliest_deadline_ms
-from drengine.model.records import Record
-from drengine.model.run import RunState
-from drengine.shell import command
-from drengine.text import clock_ms, one_line, shorten, spell_ms
+from drengine.runs.status import command_prefix
+from drengine.runs.status.board import PHASE_SYMBOLS, Phase, phases_of
+from drengine.runs.status.keys_back import keys_back_at
+from drengine.runs.status.view import RunView
 
 _COLUMNS: Final = 100
 _PROGRESS_ROWS: Final = 18

@@ -19,9 +19,9 @@ from queue import SimpleQueue
 from threading import Event, Thread
 from typing import Any
 
-from drengine.app.home import Home
-from drengine.clock import ACTIVITY, Activity
+from drengine.common.clock import ACTIVITY, Activity
 from drengine.drills.turns import IdleReport, Turns
+from drengine.host.home import Home
 
 
 def main() -> None:

@@ -14,15 +14,15 @@ from typing import Any
 
 import click
 
-from drengine.app.home import HOME_VARIABLE, Home, default_lab
-from drengine.app.status import command_prefix
 from drengine.cli import output
 from drengine.cli.lab.compare import compare_command
 from drengine.cli.lab.settings import estate_option, parse_settings
-from drengine.errors import InputError, Locked
-from drengine.model.findings import format_count
-from drengine.model.ids import region_key
-from drengine.shell import command
+from drengine.common.errors import InputError, Locked
+from drengine.common.ids import region_key
+from drengine.common.shell import command
+from drengine.host.home import HOME_VARIABLE, Home, default_lab
+from drengine.runbook.types.findings import format_count
+from drengine.runs.status import command_prefix
 
 home_option = click.option(
     "--home",
@@ -114,7 +114,7 @@ def up_command(
 
 def _refuse_if_run_is_driven(home: Path) -> None:
     """Raise `Locked` if a process is driving a run in the lab."""
-    from drengine.app.status.view import read_run  # noqa: PLC0415 - loads the journal
+    from drengine.runs.status.view import read_run  # noqa: PLC0415 - loads the journal
 
     own_home = Home.from_environment()
     if not own_home.lab_has_runs(home):
@@ -186,18 +186,18 @@ def exec_command(*, home: Path, person: str | None, words: tuple[str, ...]) -> i
     The commands that it prints also begin with 'drengine lab exec --', so you can paste them
     into the same shell.
     """
-    from drengine.app.telemetry.settings import variables_for_lab  # noqa: PLC0415 - as above
-    from drengine.drills import rehearsal  # noqa: PLC0415 - not for --help
+    from drengine.drills import suggest_commands  # noqa: PLC0415 - not for --help
     from drengine.lab import commands  # noqa: PLC0415 - as above
+    from drengine.runs.telemetry.settings import variables_for_lab  # noqa: PLC0415 - as above
 
     commands.env(home)  # refuses where there is no lab
     variables = {
         **variables_for_lab(os.environ),
-        command_prefix.VARIABLE: rehearsal.exec_prefix(home, person),
+        command_prefix.VARIABLE: suggest_commands.exec_prefix(home, person),
     }
     if person is not None:
-        variables[HOME_VARIABLE] = str(rehearsal.home_of(home, person))
-    for line in rehearsal.stopped_lines(home):
+        variables[HOME_VARIABLE] = str(suggest_commands.home_of(home, person))
+    for line in suggest_commands.stopped_lines(home):
         output.say_to_stderr(line)
     sys.stdout.flush()
     commands.exec_(home, words, variables)
@@ -287,7 +287,7 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
       identity-deleted             --target INSTANCE, else all
       network-cut  network-back    --target INSTANCE, else all
     """
-    from drengine.drills import rehearsal  # noqa: PLC0415 - loads the store
+    from drengine.drills import suggest_commands  # noqa: PLC0415 - loads the store
     from drengine.lab import commands  # noqa: PLC0415 - as above
 
     disaster = commands.disaster(home, kind, target)
@@ -296,24 +296,24 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
     source = status["source_hsm"]
     is_lost = disaster.get("hsm") == source["name"] or region == region_key(source["location"])
     if is_lost:
-        rehearsal.write_inputs(home, status, region)
+        suggest_commands.write_inputs(home, status, region)
     elif kind == "region-back":
-        rehearsal.forget_inputs(home)
+        suggest_commands.forget_inputs(home)
     lines = [f"{kind}: {disaster.get('hsm') or disaster.get('target')}."]
     if domain_file := disaster.get("security_domain"):
         lines.append(f"Its new security domain: {domain_file}")
     if is_lost and output_format == "text":
         lines += _next_lines(home, status, is_just_lost=True)
     if status["clock"]["skips_waits"] and source["state"] == "there" and not region:
-        lines.append(rehearsal.advance_clock_line(home))
+        lines.append(suggest_commands.advance_clock_line(home))
     return output.print_result(output_format, "drengine/lab-disaster/v1", disaster, *lines)
 
 
 def _next_lines(home: Path, status: dict[str, Any], *, is_just_lost: bool = False) -> list[str]:
     """Return the next commands of a rehearsal in this lab, labelled `Next:` and `Then:`."""
-    from drengine.drills import rehearsal  # noqa: PLC0415 - loads the store
+    from drengine.drills import suggest_commands  # noqa: PLC0415 - loads the store
 
-    next_commands = rehearsal.next_commands(
+    next_commands = suggest_commands.next_commands(
         Home.from_environment(), home, status, is_just_lost=is_just_lost
     )
     return [
@@ -329,7 +329,7 @@ def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int
     if output_format == "json":
         output.emit("drengine/lab-status/v1", status)
         return 0
-    from drengine.drills import rehearsal  # noqa: PLC0415 - not for --help
+    from drengine.drills import suggest_commands  # noqa: PLC0415 - not for --help
 
     source, domain, storage = status["source_hsm"], status["security_domain"], status["storage"]
     running = f"running, process {status['pid']}" if status["running"] else "stopped"
@@ -359,11 +359,11 @@ def _print_status(home: Path, status: dict[str, Any], output_format: str) -> int
     if loss_suffix:
         fresh_command = command("drengine lab up --fresh --home {}", status["home"])
         output.say(f"A fresh lab     {fresh_command}")
-    elif status["clock"]["skips_waits"] and not rehearsal.has_had_loss(home):
-        output.say("\n".join(["", *rehearsal.tutorial_lines(home)]))
+    elif status["clock"]["skips_waits"] and not suggest_commands.has_had_loss(home):
+        output.say("\n".join(["", *suggest_commands.tutorial_lines(home)]))
         return 0
     else:
-        protect_lines = rehearsal.protect_lines(home, status)
+        protect_lines = suggest_commands.protect_lines(home, status)
         output.say("\n".join(["", *protect_lines, "", "To rehearse without a kit:"]))
     for line in _next_lines(home, status):
         output.say(line)

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from drengine.cli.options import named_values
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 
 
 def _find_estate_file(

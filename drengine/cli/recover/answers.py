@@ -22,16 +22,6 @@ from typing import Final
 
 import click
 
-from drengine.app.decisions.approve import GateAnswer, decide
-from drengine.app.decisions.deliver import is_ceremony_result, submit_delivery
-from drengine.app.decisions.question import StepQuestion
-from drengine.app.decisions.request import write_request
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.kit.run_link import exchange_folder
-from drengine.app.runs.drive import Stop
-from drengine.app.status.view import RunView, read_run
-from drengine.app.status.waits import RunWait, waits_of
 from drengine.ceremony.documents.result import MAX_RESULT_BYTES, CeremonyResult
 from drengine.ceremony.domain_file import read_domain_file, split_reference
 from drengine.ceremony.session.combine import KeySource, combine
@@ -44,8 +34,7 @@ from drengine.cli.ceremony.key_questions import unlock_key
 from drengine.cli.decisions.approve import show_gate
 from drengine.cli.progress import REQUESTS_TO_PEOPLE, Progress, progress_for
 from drengine.cli.terminal import Terminal
-from drengine.engine.environment import Listener
-from drengine.errors import (
+from drengine.common.errors import (
     CeremonyError,
     DrError,
     GuardError,
@@ -53,15 +42,26 @@ from drengine.errors import (
     InputFileError,
     UsageError,
 )
-from drengine.files import read_file, readable_path, typed_path
-from drengine.model.findings import format_count
-from drengine.model.ids import RunId, root_of
-from drengine.model.plan import Plan
-from drengine.model.records import Record, RecordType
-from drengine.model.run import RunState
-from drengine.shell import command
-from drengine.system import discard_input, has_input
-from drengine.text import one_line
+from drengine.common.files import read_file, readable_path, typed_path
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.common.system import discard_input, has_input
+from drengine.common.text import one_line
+from drengine.driver.environment import Listener
+from drengine.engine.state.records import Record, RecordType
+from drengine.engine.state.run import RunState
+from drengine.host.home import Home
+from drengine.kit.run_link import exchange_folder
+from drengine.runbook.types.findings import format_count
+from drengine.runbook.types.plan import Plan
+from drengine.runs.decisions.approve import GateAnswer, decide
+from drengine.runs.decisions.deliver import is_ceremony_result, submit_delivery
+from drengine.runs.decisions.question import StepQuestion
+from drengine.runs.decisions.request import write_request
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.drive.drive import Stop
+from drengine.runs.status.view import RunView, read_run
+from drengine.runs.status.waits import RunWait, waits_of
 
 _POLL_SECONDS: Final = 0.2
 _RECHECK_POLLS: Final = 50

@@ -1,6 +1,6 @@
 """Recover a lost HSM: `drengine recover`.
 
-`recover_command` has the main path; `app.recover` and `app.incident` do the work.
+`recover_command` has the main path; `recover.planner` and `recover.incident` do the work.
 """
 
 from __future__ import annotations
@@ -14,11 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from drengine.app.estate_tenant import follow_hsm
-from drengine.app.kit.find import knows_kit
-from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.cli.kit.options import passphrase_option
@@ -34,17 +29,22 @@ from drengine.cli.runs.run import (
     starting_options,
 )
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError, InputError, KitUnavailable, UsageError
-from drengine.model.addresses import hsm_name
-from drengine.model.runbook import RunClass
+from drengine.common.addresses import hsm_name
+from drengine.common.errors import DrError, InputError, KitUnavailable, UsageError
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import knows_kit
+from drengine.kit.options import FoundBy, KitOptions
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.drive.options import Outputs, Start
 
 if TYPE_CHECKING:
-    from drengine.app.home import Home
-    from drengine.app.kit.kit import Kit
-    from drengine.app.recover.find_options import RecoverRequest
-    from drengine.app.status.recoveries import KnownRun
     from drengine.azure.auth import AuthKind
     from drengine.cli.recover.operator import TerminalOperator
+    from drengine.host.home import Home
+    from drengine.kit.kit import Kit
+    from drengine.recover.planner.find_options import RecoverRequest
+    from drengine.runs.history.recoveries import KnownRun
 
 _KNOWN_KIT: Final = (
     "⚠ This machine has used a kit, which wasn't opened now, so only a plan is written.\n"
@@ -141,14 +141,14 @@ def recover_command(
     run' does. The exit codes are those of 'drengine run'. More: drengine explain recover
     """
     # These modules load Azure's libraries, which --help does not need.
-    from drengine.app.incident.session import RecoverySession  # noqa: PLC0415
-    from drengine.app.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
-    from drengine.app.recover.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
-    from drengine.app.recover.plan_request import with_runbook_file  # noqa: PLC0415
-    from drengine.app.whatif.daily import last_readiness, with_findings  # noqa: PLC0415
-    from drengine.app.whatif.forecast import forecast  # noqa: PLC0415
     from drengine.cli.recover.import_copy import offer_import  # noqa: PLC0415
     from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
+    from drengine.protect.readiness.what_if import last_readiness, with_findings  # noqa: PLC0415
+    from drengine.recover.incident.session import RecoverySession  # noqa: PLC0415
+    from drengine.recover.planner.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
+    from drengine.recover.planner.plan_request import with_runbook_file  # noqa: PLC0415
+    from drengine.recover.whatif.forecast import forecast  # noqa: PLC0415
+    from drengine.runs.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
 
     operator = _create_operator(**options)
     home = operator.home
@@ -255,8 +255,8 @@ def _write_plan_only(operator: TerminalOperator, request: RecoverRequest, *, no_
 
 def _unfinished_incidents(home: Home, request: RecoverRequest) -> dict[str, list[KnownRun]]:
     """Return this machine's unfinished incidents; if the request names an HSM, only its own."""
-    from drengine.app.incident.session import known_runs, unfinished_incidents  # noqa: PLC0415
-    from drengine.app.recover.find_options import named_hsm  # noqa: PLC0415
+    from drengine.recover.incident.session import known_runs, unfinished_incidents  # noqa: PLC0415
+    from drengine.recover.planner.find_options import named_hsm  # noqa: PLC0415
 
     runs = known_runs(home, None, request.run_class)
     hsm = named_hsm(request)[0].lower()

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from drengine.app.home import Home
-from drengine.app.incident.copied_runs import find_copied_incidents
-from drengine.app.runs.transfer import import_journals
 from drengine.cli import output
 from drengine.cli.asking import ask
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError
-from drengine.model.times import utc_seconds
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.common.errors import InputError
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.common.times import utc_seconds
+from drengine.host.home import Home
+from drengine.recover.incident.copied_runs import find_copied_incidents
+from drengine.runs.drive.transfer import import_journals
 
 
 def offer_import(home: Home, folder: Path, hsm: str, run_class: str, *, can_ask: bool) -> None:

@@ -1,6 +1,7 @@
 """Ask and print for `recover` while it plans, starts and continues runs.
 
-`app.incident.session` calls `TerminalOperator`, and `app.recover` calls `TerminalQuestions`.
+`recover.incident.session` calls `TerminalOperator`, and `recover.planner` calls
+`TerminalQuestions`.
 """
 
 from __future__ import annotations
@@ -16,37 +17,6 @@ from typing import TypeVar
 
 import click
 
-from drengine.app.connect import inventory_in
-from drengine.app.copy_folder import check_copy_folder
-from drengine.app.home import Home
-from drengine.app.incident.session import MissingKeyChoice, RecoverySession
-from drengine.app.incident.wrap_up import write_final_report
-from drengine.app.kit.journals import CopyHead
-from drengine.app.kit.kit import Kit
-from drengine.app.kit.storage import is_container
-from drengine.app.plans.make_plan import Planned, make_plan
-from drengine.app.probe.files import read_healthy_ms, read_noticed_ms
-from drengine.app.recover.compare import ChoiceNeeded
-from drengine.app.recover.directions import Direction
-from drengine.app.recover.fill import InputsMissing
-from drengine.app.recover.find_options import (
-    RecoverRequest,
-    RecoverySituation,
-    identify_hsm,
-)
-from drengine.app.recover.options import CATCH_UP, RecoveryOption
-from drengine.app.recover.plan_request import Recovery
-from drengine.app.recover.questions import InputQuestion
-from drengine.app.recover.reader import AzureReader, EarlierReads
-from drengine.app.recover.resolve import InputResolver
-from drengine.app.reporter import SILENT
-from drengine.app.runs.drive import DriveResult, drive
-from drengine.app.runs.options import KitAccess, Outputs, Start
-from drengine.app.sign_in import USUAL_AUTH, SignIn
-from drengine.app.status.missing_keys import ConsumerWithoutKey
-from drengine.app.status.recoveries import KnownRun
-from drengine.app.status.result import result_from_evidence
-from drengine.app.status.view import read_run
 from drengine.cli import output, streams
 from drengine.cli.asking import ask, show_mistake
 from drengine.cli.decisions.override import ask_for_outcomes
@@ -65,19 +35,46 @@ from drengine.cli.runs.write_plan import (
     write_plan,
 )
 from drengine.cli.terminal import Terminal, command_arguments
+from drengine.common.addresses import hsm_name
+from drengine.common.errors import DrError, GuardError, InputError
+from drengine.common.files import missing_path_hint, typed_path
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.common.text import one_line, strip_quotes
 from drengine.engine.core.commands import StopReason
-from drengine.errors import DrError, GuardError, InputError
-from drengine.files import missing_path_hint, typed_path
-from drengine.model.addresses import hsm_name
-from drengine.model.cloud import HsmResource
-from drengine.model.findings import format_names
-from drengine.model.ids import RunId
-from drengine.model.known_estate import IndexedHsm, RecordedHsm
-from drengine.model.plan import Plan
-from drengine.model.run import TO_KIT, RunState
-from drengine.model.runbook import RunClass
-from drengine.shell import command
-from drengine.text import one_line, strip_quotes
+from drengine.engine.state.run import TO_KIT, RunState
+from drengine.estate.azure_resources import HsmResource
+from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
+from drengine.host.connect import inventory_in
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT
+from drengine.host.sign_in import USUAL_AUTH, SignIn
+from drengine.kit.journals import CopyHead
+from drengine.kit.kit import Kit
+from drengine.kit.storage import is_container
+from drengine.protect.probe.files import read_healthy_ms, read_noticed_ms
+from drengine.recover.incident.session import MissingKeyChoice, RecoverySession
+from drengine.recover.incident.wrap_up import write_final_report
+from drengine.recover.planner.compare_options import ChoiceNeeded
+from drengine.recover.planner.directions import Direction
+from drengine.recover.planner.fill_inputs import InputsMissing
+from drengine.recover.planner.find_options import RecoverRequest, RecoverySituation, identify_hsm
+from drengine.recover.planner.options import CATCH_UP, RecoveryOption
+from drengine.recover.planner.plan_request import Recovery
+from drengine.recover.planner.questions import InputQuestion
+from drengine.recover.planner.reader import AzureReader, EarlierReads
+from drengine.recover.planner.resolve_inputs import InputResolver
+from drengine.runbook.types.findings import format_names
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.copy_folder import check_copy_folder
+from drengine.runs.drive.drive import DriveResult, drive
+from drengine.runs.drive.options import KitAccess, Outputs, Start
+from drengine.runs.history.recoveries import KnownRun
+from drengine.runs.plans.make_plan import Planned, make_plan
+from drengine.runs.status.missing_keys import ConsumerWithoutKey
+from drengine.runs.status.result import result_from_evidence
+from drengine.runs.status.view import read_run
 
 T = TypeVar("T")
 
@@ -98,7 +95,7 @@ _MISSING_KEY_CHOICES = {
 
 @dataclass(slots=True)
 class TerminalOperator:
-    """Implements `app.incident.session.Operator`. Most attributes are the command's options.
+    """Implements `recover.incident.session.Operator`. Most attributes are the command's options.
 
     Attributes:
         has_start_flag: `--start` was given.
@@ -695,7 +692,7 @@ def _ask_choice(question: str, *choices: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class TerminalQuestions:
-    """Implements `app.recover.questions.Questions` with prompts on standard error.
+    """Implements `recover.planner.questions.Questions` with prompts on standard error.
 
     Attributes:
         can_ask: a user is at the terminal.

@@ -12,45 +12,45 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.home import bundle_folder
-from drengine.app.incident.session import RecoverySession, read_loss_lines
-from drengine.app.incident.summary import describe_open_tasks
-from drengine.app.plans.from_kit import inventory_before_loss
-from drengine.app.plans.make_plan import Planned
-from drengine.app.recover.compare import OptionOutcome, UserSearch, rank_options
-from drengine.app.recover.consumers_at_risk import label_of
-from drengine.app.recover.date_loss import describe_contradiction
-from drengine.app.recover.find_options import RecoverySituation
-from drengine.app.recover.lost_region import find_local_backups
-from drengine.app.recover.options import PROTECT, TAKE_OVER, TRIAGE
-from drengine.app.recover.people import needs_second_person, people_for
-from drengine.app.recover.plan_request import Recovery
-from drengine.app.runs.drive import DriveResult
-from drengine.app.status.auto_heal import deadline_line, split_deadline_line
-from drengine.app.status.brief import abbreviate_names
-from drengine.app.status.command_prefix import format_task
-from drengine.app.status.protection import Protection
-from drengine.app.status.recoveries import KnownRun
-from drengine.app.status.result import RunResult, verdict_of
-from drengine.app.status.view import read_run
+from drengine.actions.rules.sql import INACCESSIBLE
 from drengine.cli import output
 from drengine.cli.runs.write_plan import estimate_key_back, plan_warnings, show_host_commands
 from drengine.cli.terminal import command_arguments
-from drengine.errors import DrError
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId, is_same_id
+from drengine.common.shell import command
+from drengine.common.text import one_line, shorten
+from drengine.common.times import DAY_MS, instant_ms, utc_seconds
+from drengine.engine.journal.store import JournalStore
+from drengine.estate.consumers.geo_restore import describe_lost_instances
+from drengine.estate.consumers.key_users import with_remedy
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.recovery.follow_up import ACCEPT_MISSING
+from drengine.estate.recovery.loss_forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
 from drengine.evidence.text import clock, minute
-from drengine.journal.store import JournalStore
-from drengine.model.consumers import SQL_SERVER
-from drengine.model.findings import format_count, format_names
-from drengine.model.follow_up import ACCEPT_MISSING
-from drengine.model.forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
-from drengine.model.geo_restore import describe_lost_instances
-from drengine.model.ids import RunId, is_same_id
-from drengine.model.key_users import with_remedy
-from drengine.model.people_times import ASSUMPTION
-from drengine.model.times import DAY_MS, instant_ms, utc_seconds
-from drengine.rules.sql import INACCESSIBLE
-from drengine.shell import command
-from drengine.text import one_line, shorten
+from drengine.host.home import bundle_folder
+from drengine.recover.incident.session import RecoverySession, read_loss_lines
+from drengine.recover.incident.summary import describe_open_tasks
+from drengine.recover.planner.compare_options import OptionOutcome, UserSearch, rank_options
+from drengine.recover.planner.consumers_at_risk import label_of
+from drengine.recover.planner.find_options import RecoverySituation
+from drengine.recover.planner.lost_region import find_local_backups
+from drengine.recover.planner.needed_people import needs_second_person, people_for
+from drengine.recover.planner.options import PROTECT, TAKE_OVER, TRIAGE
+from drengine.recover.planner.plan_request import Recovery
+from drengine.recover.planner.time_of_loss import describe_contradiction
+from drengine.runbook.types.findings import format_count, format_names
+from drengine.runbook.types.people_times import ASSUMPTION
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.history.protection import Protection
+from drengine.runs.history.recoveries import KnownRun
+from drengine.runs.plans.from_kit import inventory_before_loss
+from drengine.runs.plans.make_plan import Planned
+from drengine.runs.status.auto_heal import deadline_line, split_deadline_line
+from drengine.runs.status.brief import abbreviate_names
+from drengine.runs.status.command_prefix import format_task
+from drengine.runs.status.result import RunResult, verdict_of
+from drengine.runs.status.view import read_run
 
 _GAPS_SHOWN: Final = 10
 

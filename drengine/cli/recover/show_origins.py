@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from drengine.actions.gate_wording.phrases import format_time
+from drengine.actions.gate_wording.restores import describe_backup_origin, describe_domain_origin
 from drengine.actions.lookup.origins import find_backup_origin, find_domain_origin, read_modified_ms
-from drengine.app.decisions.prose.phrases import format_time
-from drengine.app.decisions.prose.restores import describe_backup_origin, describe_domain_origin
-from drengine.app.recover.find_options import RecoverySituation
-from drengine.app.recover.options import CATCH_UP
-from drengine.model.inventory import Inventory
-from drengine.model.plan import Plan, PlanPart
-from drengine.model.shapes.plan import as_discovered
+from drengine.actions.shapes.plan import as_discovered
+from drengine.estate.inventory import Inventory
+from drengine.recover.planner.find_options import RecoverySituation
+from drengine.recover.planner.options import CATCH_UP
+from drengine.runbook.types.plan import Plan, PlanPart
 
 
 def describe_origins(

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from drengine.cli import output
-from drengine.model.forecast import BLOCKED, UNKNOWN, Forecast, LossForecast
-from drengine.model.key_users import with_remedy
-from drengine.text import one_line
+from drengine.common.text import one_line
+from drengine.estate.consumers.key_users import with_remedy
+from drengine.estate.recovery.loss_forecast import BLOCKED, UNKNOWN, Forecast, LossForecast
 
 if TYPE_CHECKING:
     from drengine.evidence.report.readiness import HsmReadiness

@@ -12,15 +12,15 @@ from typing import Any
 import click
 
 from drengine import __version__
-from drengine.app.home import Home
 from drengine.cli import output
-from drengine.errors import InputError, RunbookError
-from drengine.files import require_new, write_new
-from drengine.installation import template_folder
-from drengine.model.canonical import sha256_hex
-from drengine.model.ids import STEP_ID
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import InputError, RunbookError
+from drengine.common.files import require_new, write_new
+from drengine.common.ids import STEP_ID
+from drengine.common.installation import template_folder
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.host.home import Home
 
 _runbooks_argument = click.argument("files", nargs=-1, required=True, metavar="RUNBOOK...")
 
@@ -56,7 +56,7 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
         return _print_runbook(runbook.strip(), output_format)
     if output_format not in ("text", "json"):
         raise click.UsageError(f"-o {output_format} shows one runbook: give its name or file.")
-    from drengine.app.runbooks.listing import runbooks_in  # noqa: PLC0415 - loads the document model
+    from drengine.host.runbooks.listing import runbooks_in  # noqa: PLC0415 - loads the document model
 
     runbooks = runbooks_in(Path.cwd())
     if output_format == "json":
@@ -83,7 +83,7 @@ def runbooks_command(*, runbook: str | None, output_format: str) -> int:
 
 def _print_runbook(runbook: str, output_format: str) -> int:
     """Describe a runbook, given by name or path, as text, JSON, Markdown or Mermaid; return 0."""
-    from drengine.app.runbooks import show  # noqa: PLC0415 - loads the actions
+    from drengine.host.runbooks import show  # noqa: PLC0415 - loads the actions
 
     description = show.description_of(runbook)
     if output_format == "json":
@@ -154,7 +154,7 @@ def _extension_text(name: str, extends: str) -> str:
     The template refers to the phase of that runbook's last step that isn't a clean-up, or to the
     step itself if it has no phase.
     """
-    from drengine.app.library import Library, catalogue  # noqa: PLC0415 - loads the document model
+    from drengine.host.runbooks.library import Library, catalogue  # noqa: PLC0415 - loads the document model
 
     last_step = [
         step for step in Library(catalogue()).load_shipped(extends).steps if not step.clean_up
@@ -169,7 +169,7 @@ def _template_or_copy(name: str, source: str | None) -> str:
     if source is None:
         text = (template_folder() / "runbook.yaml").read_text("utf-8")
         return text.replace("NAME.yaml", f"{name}.yaml").replace("name: NAME", f"name: {name}")
-    from drengine.app.library import find_shipped  # noqa: PLC0415 - loads the document model
+    from drengine.host.runbooks.library import find_shipped  # noqa: PLC0415 - loads the document model
 
     text = find_shipped(source).text.decode()
     digest = sha256_hex(text.encode())[:16]
@@ -209,7 +209,7 @@ def validate_command(
     column, also those of the runbooks that it runs as children. Some errors, such as invalid
     YAML, hide others until they are corrected. It needs no inputs and no sign-in.
     """
-    from drengine.app.runbooks.validate import validate  # noqa: PLC0415 - loads the document model
+    from drengine.host.runbooks.validate import validate  # noqa: PLC0415 - loads the document model
 
     home = Home.from_environment()
     problems: list[RunbookError] = []
@@ -236,8 +236,13 @@ def validate_command(
 @output.output_option
 def lint_command(*, files: tuple[str, ...], strict: bool, output_format: str) -> int:
     """Advise how to improve each RUNBOOK: durations, gates, unused inputs, outdated copies."""
-    from drengine.app.library import Library, catalogue, find_document, shipped_runbook_names  # noqa: PLC0415 - loads the document model
-    from drengine.runbook.lint import lint  # noqa: PLC0415 - as above
+    from drengine.host.runbooks.library import (  # noqa: PLC0415 - loads the document model
+        Library,
+        catalogue,
+        find_document,
+        shipped_runbook_names,
+    )
+    from drengine.runbook.loading.lint import lint  # noqa: PLC0415 - as above
 
     library = Library(catalogue())
     advice_by_file = {}

@@ -12,15 +12,15 @@ import click
 from drengine.cli import output
 from drengine.cli.runbooks import manual
 from drengine.cli.runbooks.search import search_manual
-from drengine.errors import InputError
-from drengine.model.catalogue import ActionSpec, Catalogue, Irreversible, Parameter, Repeat
-from drengine.model.codes import CODES, EXIT_CODES
-from drengine.model.known_inputs import KNOWN_DISCOVERIES
-from drengine.model.service_codes import SERVICE_CODES
-from drengine.model.shapes.members import name_type, summarize_shape, walk_members
+from drengine.common.error_codes import CODES, EXIT_CODES
+from drengine.common.errors import InputError
+from drengine.common.shell import command
+from drengine.common.text import spell_ms
+from drengine.estate.azure_error_codes import SERVICE_CODES
 from drengine.runbook.suggest import did_you_mean
-from drengine.shell import command
-from drengine.text import spell_ms
+from drengine.runbook.types.catalogue import ActionSpec, Catalogue, Irreversible, Parameter, Repeat
+from drengine.runbook.types.known_inputs import KNOWN_DISCOVERIES
+from drengine.runbook.types.shape_members import name_type, summarize_shape, walk_members
 
 _ACTIONS_SCHEMA: Final = "drengine/action-catalogue/v1"
 _DISCOVERIES_SCHEMA: Final = "drengine/discovery-catalogue/v1"

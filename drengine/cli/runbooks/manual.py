@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from drengine.installation import manual_pages
+from drengine.common.installation import manual_pages
 
 SECTIONS: Final = {
     "approve": ("approvers-and-custodians", "Approve a request"),

@@ -10,7 +10,7 @@ from contextlib import closing
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from drengine.installation import manual_pages
+from drengine.common.installation import manual_pages
 
 _MAX_WORDS: Final = 80
 _MAX_RESULTS: Final = 3

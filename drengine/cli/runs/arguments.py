@@ -23,17 +23,17 @@ from typing import Final, NamedTuple
 import click
 from click.shell_completion import CompletionItem
 
-from drengine.app.home import Home
-from drengine.app.store import LATEST, find_run, latest_run
 from drengine.cli.output import say_to_stderr
 from drengine.cli.terminal import command_arguments
-from drengine.errors import DrError, InputError
-from drengine.files import replace_file
-from drengine.journal.chain import RunRow
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.runbook import RunClass
-from drengine.shell import command
+from drengine.common.errors import DrError, InputError
+from drengine.common.files import replace_file
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.engine.journal.chain import RunRow
+from drengine.engine.journal.store import JournalStore
+from drengine.host.home import Home
+from drengine.host.store import LATEST, find_run, latest_run
+from drengine.runbook.types.runbook import RunClass
 
 _NOTES_FILE: Final = "terminals.json"
 _MOST_NOTES: Final = 50
@@ -62,7 +62,7 @@ def find_step(store: JournalStore, run: str, step: str) -> tuple[RunId, str]:
     Raises:
         InputError: no run matches, or several do; or the step belongs to a child run.
     """
-    from drengine.app.decisions.steps import locate_step  # noqa: PLC0415 - few commands name a step
+    from drengine.runs.decisions.steps import locate_step  # noqa: PLC0415 - few commands name a step
 
     return locate_step(store, run_to_act_on(store, run), step, typed_command())
 
@@ -155,7 +155,7 @@ def _incident_behind_checks(store: JournalStore) -> tuple[RunRow | None, list[st
     This is the newest open incident, if there are newer runs and all of them are daily checks or
     standby refreshes. Otherwise the result is None and an empty list. Routine runs are ignored.
     """
-    from drengine.app.status.home_runs import is_scheduled, open_incidents  # noqa: PLC0415 - loads the engine
+    from drengine.runs.history.home_runs import is_scheduled, open_incidents  # noqa: PLC0415 - loads the engine
 
     if not is_scheduled(store, latest_run(store).run):
         return None, []

@@ -7,21 +7,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.find import require_kit
-from drengine.app.kit.open import read_kit
-from drengine.app.kit.options import FoundBy, KitOptions
-from drengine.app.kit.results import production_hsm_name
-from drengine.app.recovery_plan.document import RecoveryPlan, read_plan, write_card
-from drengine.app.sign_in import SignIn
-from drengine.app.status.card import card_of_plan, card_of_run
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import auth_option
 from drengine.cli.runs.arguments import complete_run
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError, KitRefused, UsageError
-from drengine.shell import command
+from drengine.common.errors import DrError, KitRefused, UsageError
+from drengine.common.shell import command
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import require_kit
+from drengine.kit.open import read_kit
+from drengine.kit.options import FoundBy, KitOptions
+from drengine.kit.results import production_hsm_name
+from drengine.protect.recovery_plan.document import RecoveryPlan, read_plan, write_card
+from drengine.runs.status.card import card_of_plan, card_of_run
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -1,6 +1,6 @@
 """Drive a run in this process, and show how it ended.
 
-This adds to `app.runs.drive` what only a terminal has: `@latest`, signals, output and exit codes.
+This adds to `runs.drive.drive` what only a terminal has: `@latest`, signals, output and exit codes.
 """
 
 from __future__ import annotations
@@ -14,18 +14,29 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.run_view import with_kit
-from drengine.app.plans.routine import is_scheduled_plan
-from drengine.app.runs.create import read_plan_file
-from drengine.app.runs.drive import DriveResult, Stop, drive
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
-from drengine.app.status.auto_heal import stopped_lines
-from drengine.app.status.needed import operator_commands
-from drengine.app.status.next_commands import is_stopped_by_rejection, next_commands
-from drengine.app.status.notices import (
+from drengine.azure.ports import AuthKind
+from drengine.cli import output
+from drengine.cli.runs.arguments import note_run, run_to_act_on
+from drengine.cli.runs.kit_access import kit_access
+from drengine.cli.screen import failed_check_lines, highlight_warning, needed_lines
+from drengine.cli.terminal import Terminal, command_arguments
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.engine.core.commands import StopReason
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.run import RunStatus
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.plan import Plan
+from drengine.runs.drive.create import read_plan_file
+from drengine.runs.drive.drive import DriveResult, Stop, drive
+from drengine.runs.drive.options import Outputs, Start
+from drengine.runs.plans.routine import is_scheduled_plan
+from drengine.runs.status.auto_heal import stopped_lines
+from drengine.runs.status.kit_view import with_kit
+from drengine.runs.status.next_commands import is_stopped_by_rejection, next_commands
+from drengine.runs.status.notices import (
     child_failure_lines,
     in_flight_lines,
     inventory_lines,
@@ -38,21 +49,10 @@ from drengine.app.status.notices import (
     undone_lines,
     work_left_lines,
 )
-from drengine.app.status.result import EXIT_OF, RunResult, protection_json
-from drengine.app.status.view import read_run
-from drengine.app.status.waits import waits_json
-from drengine.azure.ports import AuthKind
-from drengine.cli import output
-from drengine.cli.runs.arguments import note_run, run_to_act_on
-from drengine.cli.runs.kit_access import kit_access
-from drengine.cli.screen import failed_check_lines, highlight_warning, needed_lines
-from drengine.cli.terminal import Terminal, command_arguments
-from drengine.engine.core.commands import StopReason
-from drengine.errors import DrError
-from drengine.journal.store import JournalStore
-from drengine.model.ids import RunId
-from drengine.model.plan import Plan
-from drengine.model.run import RunStatus
+from drengine.runs.status.result import EXIT_OF, RunResult, protection_json
+from drengine.runs.status.view import read_run
+from drengine.runs.status.wait_lines import operator_commands
+from drengine.runs.status.waits import waits_json
 
 _SIGNAL_EXIT_CODES: Final = {signal.SIGINT: 130, signal.SIGTERM: 143}
 

@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.find import candidate_kits
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
-from drengine.app.store import find_run
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.options import auth_option, record_answers_option
 from drengine.cli.runs.arguments import run_argument, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
-from drengine.errors import VerificationError
-from drengine.journal.verify import Problem, verify_folder, verify_run
-from drengine.model.ids import root_of
-from drengine.shell import command
+from drengine.common.errors import VerificationError
+from drengine.common.ids import root_of
+from drengine.common.shell import command
+from drengine.engine.journal.verify import Problem, verify_folder, verify_run
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.host.store import find_run
+from drengine.kit.find import candidate_kits
+from drengine.kit.options import KitOptions
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
@@ -56,7 +56,7 @@ def export_command(*, run: str, out: Path, hand_over: bool, to: str, output_form
     Without --hand-over this is only a copy, and this host can still continue the run. Another
     host then imports it only with --take-over.
     """
-    from drengine.app.runs.transfer import export_journals  # noqa: PLC0415 - loads the engine
+    from drengine.runs.drive.transfer import export_journals  # noqa: PLC0415 - loads the engine
 
     home = Home.from_environment()
     with home.open(only_reads=not hand_over) as store:
@@ -101,10 +101,10 @@ def copy_command(
     without updating the kit, or to replace a damaged copy. It also signs a run that was driven
     without an operator's key.
     """
-    from drengine.app.runs.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
-    from drengine.app.status.run_marks import unsigned_starter  # noqa: PLC0415 - as above
     from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above
     from drengine.engine.run_state import read_state  # noqa: PLC0415 - as above
+    from drengine.runs.drive.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
+    from drengine.runs.history.run_marks import unsigned_starter  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
     access = kit_access(home, kit, passphrase, output_format)
@@ -162,7 +162,7 @@ def import_command(
     Before its first request, this host writes its name to a tag of the target HSM
     (drengine-holder). The other host reads this tag before each request, and then stops.
     """
-    from drengine.app.runs.transfer import import_journals  # noqa: PLC0415 - loads the engine
+    from drengine.runs.drive.transfer import import_journals  # noqa: PLC0415 - loads the engine
 
     home = Home.from_environment()
     if file is not None and (file.exists() or not candidate_kits(home, kit)):

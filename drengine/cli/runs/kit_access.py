@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.runs.options import KitAccess
 from drengine.cli.kit.options import can_ask
-from drengine.errors import UsageError
+from drengine.common.errors import UsageError
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
+from drengine.runs.drive.options import KitAccess
 
 if TYPE_CHECKING:
-    from drengine.app.kit.identity import Identity
-    from drengine.app.kit.kit import Kit
-    from drengine.journal.store import JournalStore
-    from drengine.model.ids import RunId
-    from drengine.trust.signatures import Signer
+    from drengine.common.ids import RunId
+    from drengine.engine.journal.store import JournalStore
+    from drengine.engine.trust.signatures import Signer
+    from drengine.kit.identity import Identity
+    from drengine.kit.kit import Kit
 
 
 def kit_access(
@@ -52,6 +52,6 @@ def kit_access(
 
 def _record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:
     """Queue a run's signed result in the kit, where the daily check reads it."""
-    from drengine.app.kit.results import record_result  # noqa: PLC0415 - only with a kit
+    from drengine.kit.results import record_result  # noqa: PLC0415 - only with a kit
 
     record_result(kit, store, run, signer)

@@ -6,26 +6,26 @@ from typing import TYPE_CHECKING
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.journals import CopyHead, kit_runs, newest_head, retired_key_warnings
-from drengine.app.kit.open import KitUse, open_kit
-from drengine.app.runs.kit_transfer import import_from_kit
-from drengine.app.runs.options import KitAccess
-from drengine.app.sign_in import SignIn
 from drengine.cli import output
 from drengine.cli.kit.options import can_ask
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError, UsageError
-from drengine.model.times import utc_seconds
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.common.errors import InputError, UsageError
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.common.times import utc_seconds
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.journals import CopyHead, kit_runs, newest_head, retired_key_warnings
+from drengine.kit.open import KitUse, open_kit
+from drengine.runs.drive.kit_transfer import import_from_kit
+from drengine.runs.drive.options import KitAccess
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from drengine.app.kit.kit import Kit
-    from drengine.app.runs.transfer import ImportedRun
-    from drengine.app.status.view import RunView
+    from drengine.kit.kit import Kit
+    from drengine.runs.drive.transfer import ImportedRun
+    from drengine.runs.status.view import RunView
 
 
 def take_from_kit(

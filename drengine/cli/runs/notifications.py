@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
 from drengine.cli import output
 from drengine.cli.kit.options import config_option
 from drengine.cli.options import record_answers_option
 from drengine.cli.terminal import Terminal
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
 
 
 @click.command("notifications")
@@ -32,7 +32,7 @@ def notifications_command(*, send: bool, config: Path | None, output_format: str
     It needs the secrets of the addresses, and exits with 4 if a message is still due. With
     drengine.yaml, it also reports an overdue daily check.
     """
-    from drengine.app.check.pending import list_pending, send_pending  # noqa: PLC0415 - not for --help
+    from drengine.protect.check.unsent_notifications import list_pending, send_pending  # noqa: PLC0415 - not for --help
 
     home = Home.from_environment()
     sent = send_pending(home, KitOptions(config), Terminal(home)) if send else 0

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
-from drengine.app.estate_tenant import follow_hsm
-from drengine.app.home import Home
-from drengine.app.kit.options import KitOptions
-from drengine.app.runs.options import Start
-from drengine.app.sign_in import SignIn
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.options import auth_option, options
 from drengine.cli.output import output_option, verbose_option
 from drengine.cli.runs.arguments import run_or_latest
 from drengine.cli.terminal import Terminal
-from drengine.model.runbook import RunClass
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.options import KitOptions
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.drive.options import Start
 
 if TYPE_CHECKING:
     from drengine.azure.auth import AuthKind
@@ -112,8 +112,8 @@ def plan_command(
       drengine plan mhsm-full-recovery --class incident --inputs inputs.yaml --out plan.json
       drengine plan mhsm-full-recovery --class drill --input target_hsm=contoso-dr2 ...
     """
-    from drengine.app.plans.from_kit import kit_for_planning, with_kit  # noqa: PLC0415
     from drengine.cli.runs.write_plan import request_from_arguments, write_plan  # noqa: PLC0415 - loads Azure's libraries
+    from drengine.runs.plans.from_kit import kit_for_planning, with_kit  # noqa: PLC0415
 
     home = Home.from_environment()
     asks = output_format != "json"

@@ -12,42 +12,38 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from drengine.app.home import Home, default_lab
-from drengine.app.kit.find import candidate_kits
-from drengine.app.kit.options import KitOptions
-from drengine.app.kit.run_view import with_kit
-from drengine.app.runs.holds import ADVICE, find_hold
-from drengine.app.status.home_runs import open_incidents, routine_summary
-from drengine.app.status.recoveries import list_runs
-from drengine.app.status.result import (
-    EXIT_OF,
-    RunResult,
-    result_from_evidence,
-    stop_reason_of,
-    verdict_of,
-)
-from drengine.app.status.summary import (
-    MOST_JUDGED,
-    remarks_on,
-    status_json,
-)
-from drengine.app.status.unreached import unreached_lines, unreached_notifications
-from drengine.app.status.view import RunFollower, RunView, read_run
-from drengine.app.store import LATEST, find_run
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options
 from drengine.cli.options import record_answers_option
 from drengine.cli.progress import RunLines, live_board
 from drengine.cli.runs.arguments import latest_to_show, run_or_latest
 from drengine.cli.screen import footer_lines, in_red, render, screen
+from drengine.common.errors import InputError
+from drengine.common.shell import command
+from drengine.common.text import one_line
 from drengine.engine.core.commands import StopReason
-from drengine.errors import InputError
-from drengine.journal.chain import RunRow
-from drengine.journal.store import JournalStore
-from drengine.model.records import Record
-from drengine.model.run import RunState, RunStatus
-from drengine.shell import command
-from drengine.text import one_line
+from drengine.engine.journal.chain import RunRow
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState, RunStatus
+from drengine.host.home import Home, default_lab
+from drengine.host.store import LATEST, find_run
+from drengine.kit.find import candidate_kits
+from drengine.kit.options import KitOptions
+from drengine.runs.drive.fleet_holds import ADVICE, find_hold
+from drengine.runs.history.home_runs import open_incidents, routine_summary
+from drengine.runs.history.recoveries import list_runs
+from drengine.runs.status.kit_view import with_kit
+from drengine.runs.status.result import (
+    EXIT_OF,
+    RunResult,
+    result_from_evidence,
+    stop_reason_of,
+    verdict_of,
+)
+from drengine.runs.status.summary import MOST_JUDGED, remarks_on, status_json
+from drengine.runs.status.undelivered import unreached_lines, unreached_notifications
+from drengine.runs.status.view import RunFollower, RunView, read_run
 
 if TYPE_CHECKING:
     from drengine.cli.runs.status_incidents import IncidentOverview

@@ -7,18 +7,18 @@ from concurrent.futures import wait
 from contextlib import ExitStack, suppress
 from typing import Any, Final
 
-from drengine.app.check import estate_status
-from drengine.app.home import Home
-from drengine.app.incident.index import Index, open_index
-from drengine.app.incident.summary import current_incidents, summarize_incidents
-from drengine.app.kit.find import candidate_kits
-from drengine.app.kit.open import describe_kit
-from drengine.app.kit.options import KitOptions
 from drengine.azure.blocking_calls import DaemonThreads
 from drengine.cli import output
 from drengine.cli.terminal import Terminal
-from drengine.errors import DrError
-from drengine.model.ids import RunId
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.host.home import Home
+from drengine.kit.find import candidate_kits
+from drengine.kit.open import describe_kit
+from drengine.kit.options import KitOptions
+from drengine.protect.check import estate_status
+from drengine.recover.incident.index import Index, open_index
+from drengine.recover.incident.summary import current_incidents, summarize_incidents
 
 _SECONDS_BEFORE_OWN_RUN: Final = 1.5
 

@@ -12,37 +12,36 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from drengine.app.connect import other_subscriptions
-from drengine.app.decisions.prose.context import describe_environment
-from drengine.app.decisions.prose.request import describe_finding, names_in
-from drengine.app.home import Home
-from drengine.app.library import find_document, shipped_runbook_names
-from drengine.app.plans.incident import parse_incident_time, rto_overrun_ms, with_utc_date
-from drengine.app.plans.inputs_file import read_inputs
-from drengine.app.plans.make_plan import (
-    Planned,
-    PlanRequest,
-    lacks_incident_time,
-    load_runbook,
-    make_plan,
-)
-from drengine.app.reporter import Reporter
-from drengine.app.sign_in import USUAL_AUTH, SignIn
-from drengine.app.status import auto_heal
+from drengine.actions.gate_wording.context import describe_environment
+from drengine.actions.gate_wording.request import describe_finding, names_in
+from drengine.actions.rules.consumers import NEW_ADDRESS
+from drengine.actions.rules.sql import KEEP_CACHED_KEY
+from drengine.actions.shapes.plan import as_discovered, restored_backup
 from drengine.azure.auth import AuthKind
 from drengine.cli import output
 from drengine.cli.options import named_values
 from drengine.cli.runs.arguments import run_to_act_on
 from drengine.cli.terminal import Terminal
-from drengine.errors import InputError
-from drengine.files import replace_file
-from drengine.model.canonical import Json, JsonObject, canonical
-from drengine.model.findings import Finding, Findings, Refusal, format_names
-from drengine.model.follow_up import ACCEPT_MISSING, with_item_id
-from drengine.model.known import KIT
-from drengine.model.marks import marks_in, summarize_marks
-from drengine.model.plan import Plan
-from drengine.model.plan_summary import (
+from drengine.common.canonical_json import Json, JsonObject, canonical
+from drengine.common.errors import InputError
+from drengine.common.files import replace_file
+from drengine.common.shell import command
+from drengine.common.text import one_line, shorten, spell_ms
+from drengine.common.times import utc_seconds
+from drengine.estate.recovery.follow_up import ACCEPT_MISSING, with_item_id
+from drengine.estate.signed_estate import KIT
+from drengine.host.connect import other_subscriptions
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.runbooks.library import find_document, shipped_runbook_names
+from drengine.host.sign_in import USUAL_AUTH, SignIn
+from drengine.runbook.durations import format_duration
+from drengine.runbook.inputs import with_own_names
+from drengine.runbook.planning.production_changes import PRODUCTION, production_warning
+from drengine.runbook.planning.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
+from drengine.runbook.types.findings import Finding, Findings, Refusal, format_names
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.plan_summary import (
     PlannedCommand,
     PlannedFanOut,
     PlannedGate,
@@ -50,17 +49,18 @@ from drengine.model.plan_summary import (
     PlanSummary,
     describe_unknown_member,
 )
-from drengine.model.runbook import MOST, InputType, Runbook, RunClass
-from drengine.model.shapes.plan import as_discovered, restored_backup
-from drengine.model.times import utc_seconds
-from drengine.rules.consumers import NEW_ADDRESS
-from drengine.rules.sql import KEEP_CACHED_KEY
-from drengine.runbook.durations import format_duration
-from drengine.runbook.inputs import with_own_names
-from drengine.runbook.production import PRODUCTION, production_warning
-from drengine.runbook.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
-from drengine.shell import command
-from drengine.text import one_line, shorten, spell_ms
+from drengine.runbook.types.runbook import MOST, InputType, Runbook, RunClass
+from drengine.runbook.types.unsigned_values import marks_in, summarize_marks
+from drengine.runs.plans.incident_time import parse_incident_time, rto_overrun_ms, with_utc_date
+from drengine.runs.plans.inputs_file import read_inputs
+from drengine.runs.plans.make_plan import (
+    Planned,
+    PlanRequest,
+    lacks_incident_time,
+    load_runbook,
+    make_plan,
+)
+from drengine.runs.status import auto_heal
 
 _SUMMARIZED: Final = {"name-available", NEW_ADDRESS, "pipelines", "stopped"}
 """The rules whose warnings the summary of `recover` already covers, with the HSM's name, the

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 
+from drengine.common.canonical_json import JsonObject
 from drengine.engine.core.gates import RunStep
-from drengine.model.canonical import JsonObject
-from drengine.model.records import RecordType
+from drengine.engine.state.records import RecordType
 
 
 @dataclass(frozen=True, slots=True)

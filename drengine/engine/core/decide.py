@@ -13,6 +13,10 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from drengine.common.canonical_json import Json
+from drengine.common.errors import DrError, Waiting
+from drengine.common.ids import root_of
+from drengine.common.shell import command
 from drengine.engine.core.commands import (
     Append,
     Decision,
@@ -60,13 +64,8 @@ from drengine.engine.core.scope import (
     request_kind,
     why_not_sending,
 )
-from drengine.errors import DrError, Waiting
-from drengine.model.canonical import Json
-from drengine.model.catalogue import ActionSpec, Repeat
-from drengine.model.ids import root_of
-from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType
-from drengine.model.run import (
+from drengine.engine.state.records import RecordType
+from drengine.engine.state.run import (
     ENDS_RUN,
     LEFT_OUT,
     NO_CHILD_FINISHED,
@@ -77,9 +76,10 @@ from drengine.model.run import (
     StepState,
     StepStatus,
 )
-from drengine.model.runbook import Runbook, Step, StepKind, leading_item_names
-from drengine.runbook.expressions import evaluate
-from drengine.shell import command
+from drengine.runbook.expressions.evaluate import evaluate
+from drengine.runbook.types.catalogue import ActionSpec, Repeat
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import Runbook, Step, StepKind, leading_item_names
 
 CHECKS_NEEDED: Final = 2
 """An effect may become visible late, so one "absent" after a lost response proves nothing."""
@@ -468,7 +468,7 @@ def _decide_in_doubt(run: _RunSnapshot, step: Step, step_state: StepState) -> _S
     if run.is_timed_out(step_state, since_ms, spec.timeout_ms):
         return _record_unknown_outcome(run, step, step_state)
     # The first probe is early, because finding the effect settles the doubt at once. Not finding it
-    # counts only after the quiet period (`engine/send`).
+    # counts only after the quiet period (`driver/send`).
     return _do_when_due(run, Do.PROBE, step, step_state)
 
 

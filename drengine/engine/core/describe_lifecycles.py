@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from drengine.common.canonical_json import JsonObject
 from drengine.engine.core.lifecycle import RUN, STEP, transitions_of
-from drengine.model.canonical import JsonObject
-from drengine.model.run import RunStatus, StepStatus
+from drengine.engine.state.run import RunStatus, StepStatus
 
 _MACHINES: Final = {"run": RUN, "step": STEP}
 

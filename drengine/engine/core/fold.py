@@ -12,6 +12,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, Protocol, TypeVar
 
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import JournalDamaged
+from drengine.common.fast_replace import copy_with, overwrite_fields
+from drengine.common.ids import RunId
 from drengine.engine.core.lifecycle import (
     AFTER_OPENING,
     FOREIGN_JOURNAL_HINT,
@@ -21,15 +25,16 @@ from drengine.engine.core.lifecycle import (
     next_run_status,
     next_step_status,
 )
-from drengine.errors import JournalDamaged
-from drengine.model.canonical import JsonObject
-from drengine.model.cloud import Operation
-from drengine.model.fast_replace import copy_with, overwrite_fields
-from drengine.model.findings import warnings_of
-from drengine.model.first_record import as_first_record
-from drengine.model.ids import RunId
-from drengine.model.records import ADDED_OUTPUTS, KIT_VERSION, Draft, Head, Record, RecordType
-from drengine.model.run import (
+from drengine.engine.state.first_record import as_first_record
+from drengine.engine.state.records import (
+    ADDED_OUTPUTS,
+    KIT_VERSION,
+    Draft,
+    Head,
+    Record,
+    RecordType,
+)
+from drengine.engine.state.run import (
     SECOND_PERSON,
     WITHOUT_KEY,
     AbsentBy,
@@ -46,7 +51,9 @@ from drengine.model.run import (
     UnverifiedMark,
     unverified_operator,
 )
-from drengine.model.runbook import RunClass
+from drengine.estate.azure_resources import Operation
+from drengine.runbook.types.findings import warnings_of
+from drengine.runbook.types.runbook import RunClass
 
 Changes = dict[str, Any]
 """Field of a `RunState` or `StepState` -> its new value."""

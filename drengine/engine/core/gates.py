@@ -7,7 +7,7 @@ of the steps in between doesn't matter, so skipping one or marking it as done op
 - An approval must be unexpired at the first request that it guards, and at the first switch or
   irreversible request. After that, a long ceremony or observation doesn't make the gate ask again.
 - A gate that a step, or a parent's step, needs directly must be unexpired at every request.
-  `engine/check_gates` also reads its facts again.
+  `driver/check_gates` also reads its facts again.
 - A switch or irreversible request uses a value from `--set` only if its gates have shown it.
 - A protective request, such as a backup, doesn't wait for a gate further back to be approved again.
 - After the return of what a gate declared lost, no switch or irreversible request leaves until that
@@ -21,12 +21,12 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from drengine.model.canonical import Json, canonical
-from drengine.model.catalogue import ActionSpec, RequestKind
-from drengine.model.ids import RunId
-from drengine.model.run import GivenValue, RunState, StepState, StepStatus
-from drengine.model.runbook import Runbook, Step
-from drengine.runbook.expressions import references_in
+from drengine.common.canonical_json import Json, canonical
+from drengine.common.ids import RunId
+from drengine.engine.state.run import GivenValue, RunState, StepState, StepStatus
+from drengine.runbook.expressions.evaluate import references_in
+from drengine.runbook.types.catalogue import ActionSpec, RequestKind
+from drengine.runbook.types.runbook import Runbook, Step
 
 
 @dataclass(frozen=True, slots=True)

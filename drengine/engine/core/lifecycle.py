@@ -15,11 +15,11 @@ from typing import Final, NamedTuple
 
 from transitions import Machine
 
-from drengine.errors import JournalDamaged
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, RunStatus
-from drengine.model.run import StepStatus as S
-from drengine.model.run import UndoStatus as U
+from drengine.common.errors import JournalDamaged
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, RunStatus
+from drengine.engine.state.run import StepStatus as S
+from drengine.engine.state.run import UndoStatus as U
 
 STEP_RECORD: Final = "any step record"
 """The trigger of `RUN` that stands for every record type in `TRIGGERS`."""

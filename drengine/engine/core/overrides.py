@@ -5,20 +5,20 @@
 
 from __future__ import annotations
 
-from drengine.errors import ExpressionError
-from drengine.model.canonical import Json
-from drengine.model.catalogue import COMMANDS
-from drengine.model.read_traits import traits_of_error
-from drengine.model.run import Effect, RunState, StepState, StepStatus
-from drengine.model.runbook import Runbook, RunClass, Step
-from drengine.model.traits import Trait
-from drengine.runbook.expressions import evaluate
+from drengine.common.canonical_json import Json
+from drengine.common.errors import ExpressionError
+from drengine.common.traits import Trait
+from drengine.engine.state.read_traits import traits_of_error
+from drengine.engine.state.run import Effect, RunState, StepState, StepStatus
+from drengine.runbook.expressions.evaluate import evaluate
 from drengine.runbook.needed_outputs import (
     is_reserved,
     outputs_not_read_back,
     outputs_read_by,
     outputs_to_verify,
 )
+from drengine.runbook.types.catalogue import COMMANDS
+from drengine.runbook.types.runbook import Runbook, RunClass, Step
 
 
 def missing_outputs(runbook: Runbook, state: RunState, step: Step) -> dict[str, type]:

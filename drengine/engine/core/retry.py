@@ -10,25 +10,25 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError, DrError, NotAuthorized
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.common.traits import COMMANDS, TRAITS
 from drengine.engine.core.overrides import missing_outputs
-from drengine.errors import AzureError, DrError, NotAuthorized
-from drengine.model.canonical import JsonObject
-from drengine.model.catalogue import ActionSpec
-from drengine.model.cloud import OperationState, OperationStatus, is_by_policy
-from drengine.model.findings import Findings
-from drengine.model.ids import RunId, root_of
-from drengine.model.run import RunState, StepState, StepStatus, UndoStatus
-from drengine.model.runbook import RetryPolicy, Runbook, Step
-from drengine.model.service_codes import (
+from drengine.engine.state.run import RunState, StepState, StepStatus, UndoStatus
+from drengine.estate.azure_error_codes import (
     NEW_ROLE_MS,
     OTHER_OPERATION_MS,
     SERVICE_CODES,
     UNREACHABLE_MS,
     look_up_code,
 )
-from drengine.model.traits import COMMANDS, TRAITS
+from drengine.estate.azure_resources import OperationState, OperationStatus, is_by_policy
 from drengine.runbook.needed_outputs import resolve_advice
-from drengine.shell import command
+from drengine.runbook.types.catalogue import ActionSpec
+from drengine.runbook.types.findings import Findings
+from drengine.runbook.types.runbook import RetryPolicy, Runbook, Step
 
 _FIRST_POLL_MS: Final = 1_000
 """The delay before an operation's first poll; the shortest recorded ones take about a second."""

@@ -26,10 +26,10 @@ from drengine.engine.core.commands import (
     StopReason,
 )
 from drengine.engine.core.retry import next_attempt_ms, quiet_until_ms
-from drengine.model.catalogue import ActionSpec
-from drengine.model.records import KEPT_COPY, RecordType
-from drengine.model.run import Effect, RunState, StepState, StepStatus, UndoStatus
-from drengine.model.runbook import Runbook, Step
+from drengine.engine.state.records import KEPT_COPY, RecordType
+from drengine.engine.state.run import Effect, RunState, StepState, StepStatus, UndoStatus
+from drengine.runbook.types.catalogue import ActionSpec
+from drengine.runbook.types.runbook import Runbook, Step
 
 IN_FLIGHT_STATUSES: Final = (StepStatus.SENDING, StepStatus.IN_DOUBT, StepStatus.RUNNING)
 """The statuses in which a step's request was sent and its outcome is not known yet."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from drengine.errors import ExpressionError
-from drengine.model.canonical import Json, canonical
-from drengine.model.catalogue import ActionSpec, RequestKind
-from drengine.model.known_inputs import domain_digest, given_object
-from drengine.model.plan import PlanPart
-from drengine.model.run import TWO_PEOPLE, RunState, StepState, StepStatus
-from drengine.model.runbook import Delivery, Step
-from drengine.runbook.expressions import evaluate, resolve
+from drengine.common.canonical_json import Json, canonical
+from drengine.common.errors import ExpressionError
+from drengine.engine.state.run import TWO_PEOPLE, RunState, StepState, StepStatus
+from drengine.runbook.expressions.evaluate import evaluate, resolve
+from drengine.runbook.types.catalogue import ActionSpec, RequestKind
+from drengine.runbook.types.known_inputs import domain_digest, given_object
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import Delivery, Step
 
 
 def expression_scope(state: RunState, part: PlanPart) -> dict[str, Json]:

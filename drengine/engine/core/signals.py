@@ -1,8 +1,8 @@
 """Decide whether a run accepts a signal: an approval, a file, a pause or another request.
 
-The engine calls `judge` when it reads a signal, and `app/decisions` calls it before sending one, so
-both get the same result. `_judge_decision` has the rules for approvals and rejections; their
-signatures are checked in `engine/inbox`. Signals already in the journal are never judged again.
+The engine calls `judge` when it reads a signal, and `runs/decisions` calls it before sending one,
+so both get the same result. `_judge_decision` has the rules for approvals and rejections; their
+signatures are checked in `driver/inbox`. Signals already in the journal are never judged again.
 """
 
 from __future__ import annotations
@@ -12,6 +12,11 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 from typing import Any, Final
 
+from drengine.common.canonical_json import Json, JsonObject
+from drengine.common.errors import GuardError, UnknownOutcome
+from drengine.common.ids import root_of
+from drengine.common.shell import command
+from drengine.common.traits import TRAITS
 from drengine.engine.core.fold import preview
 from drengine.engine.core.optional_commands import is_own_action, manual_task_outputs
 from drengine.engine.core.overrides import (
@@ -23,15 +28,9 @@ from drengine.engine.core.overrides import (
 )
 from drengine.engine.core.retry import resume_hint
 from drengine.engine.core.rollback import rejection_rolls_back
-from drengine.errors import GuardError, UnknownOutcome
-from drengine.model.canonical import Json, JsonObject
-from drengine.model.findings import Findings
-from drengine.model.ids import root_of
-from drengine.model.incident import NOTED, TIMES
-from drengine.model.records import ADDED_OUTPUTS, ENGINE, Draft, RecordType, Signal
-from drengine.model.run import REJECTED, Effect, RunState, StepState, StepStatus
-from drengine.model.runbook import Runbook, RunClass, Step, StepKind
-from drengine.model.traits import TRAITS
+from drengine.engine.state.notes import NOTED, TIMES
+from drengine.engine.state.records import ADDED_OUTPUTS, ENGINE, Draft, RecordType, Signal
+from drengine.engine.state.run import REJECTED, Effect, RunState, StepState, StepStatus
 from drengine.runbook.graph import upstream
 from drengine.runbook.input_types import looks_secret
 from drengine.runbook.needed_outputs import (
@@ -43,7 +42,8 @@ from drengine.runbook.needed_outputs import (
     read_output,
 )
 from drengine.runbook.suggest import did_you_mean, quote_text
-from drengine.shell import command
+from drengine.runbook.types.findings import Findings
+from drengine.runbook.types.runbook import Runbook, RunClass, Step, StepKind
 
 NOTES: Final = ("note", "incident")
 """Signals that decide nothing: they are accepted after a run has ended, and need no driver."""
@@ -200,7 +200,7 @@ def judge(
 
     Parameters:
         runbook: None if this version cannot parse it; the command line still judges signals then.
-        checked: what `engine/inbox` found in the files and signatures.
+        checked: what `driver/inbox` found in the files and signatures.
     """
     if state.status.is_over and signal.kind not in NOTES:
         return IgnoredSignal(f"run {state.run} is {state.status}")

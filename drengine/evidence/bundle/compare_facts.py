@@ -13,10 +13,10 @@ from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final
 
 import drengine
+from drengine.common.canonical_json import canonical
+from drengine.common.installation import build_name
+from drengine.evidence.facts.types import DeviationFacts, EvidenceFacts, Moment, json_of
 from drengine.evidence.text import cut
-from drengine.installation import build_name
-from drengine.model.canonical import canonical
-from drengine.model.facts import DeviationFacts, EvidenceFacts, Moment, json_of
 
 _MAX_DIFFERENCES: Final = 20
 _MAX_QUOTED: Final = 60

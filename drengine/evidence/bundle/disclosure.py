@@ -11,7 +11,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.errors import InputError, VerificationError
+from drengine.common.canonical_json import canonical, parse_canonical, parse_line
+from drengine.common.errors import InputError, VerificationError
+from drengine.common.files import is_litter, read_bounded, read_file
+from drengine.common.installation import template_folder
+from drengine.engine.trust.check_approval import verify_with, why_revoked
+from drengine.engine.trust.dsse import Envelope, parse_json, read_envelope
+from drengine.engine.trust.trust_folder import Trust
 from drengine.evidence.bundle.folder import write_files
 from drengine.evidence.bundle.layout import (
     ATTESTATION,
@@ -25,12 +31,6 @@ from drengine.evidence.bundle.seal import VERIFIER
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
 from drengine.evidence.report.render import README, disclosure_readme, format_key_id
-from drengine.files import is_litter, read_bounded, read_file
-from drengine.installation import template_folder
-from drengine.model.canonical import canonical, parse_canonical, parse_line
-from drengine.trust.check_approval import verify_with, why_revoked
-from drengine.trust.dsse import Envelope, parse_json, read_envelope
-from drengine.trust.register import Trust
 
 SCHEMA: Final = "drengine/disclosure/v1"
 DISCLOSURE: Final = "disclosure.json"

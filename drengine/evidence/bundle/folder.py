@@ -16,21 +16,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
+from drengine.common.errors import InputError
+from drengine.common.files import sync_folder, write_whole
+from drengine.common.ids import RunId, root_of, run_file_name
+from drengine.engine.journal.cache import cached_records
+from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
-from drengine.errors import InputError
+from drengine.engine.state.records import Record
+from drengine.estate.recovery.purpose import WRITES_INSTRUCTIONS, steps_that
 from drengine.evidence.bundle.layout import FOLDER, SUMS, row_documents_of, write_sums
 from drengine.evidence.facts.collect import collect
-from drengine.evidence.facts.purpose import WRITES_INSTRUCTIONS, steps_that
 from drengine.evidence.facts.trace import Load, no_document
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.render import render_html
 from drengine.evidence.text import where_it_ran
-from drengine.files import sync_folder, write_whole
-from drengine.journal.cache import cached_records
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, sha256_hex
-from drengine.model.facts import EvidenceFacts
-from drengine.model.ids import RunId, root_of, run_file_name
-from drengine.model.records import Record
 
 JOURNALS: Final = "journals"
 

@@ -12,7 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from drengine.errors import InputError, InputFileError
+from drengine.common.canonical_json import canonical, parse_line, sha256_hex
+from drengine.common.errors import InputError, InputFileError
+from drengine.common.files import read_bounded
+from drengine.engine.trust.dsse import parse_json
+from drengine.engine.trust.jwk import is_signed_by
+from drengine.estate.inventory import Inventory, KeyEntry
 from drengine.evidence.bundle.layout import (
     BUNDLE,
     INVENTORY,
@@ -20,12 +25,7 @@ from drengine.evidence.bundle.layout import (
     MAX_DOCUMENT_BYTES,
     MAX_FILE_BYTES,
 )
-from drengine.files import read_bounded
-from drengine.model.canonical import canonical, parse_line, sha256_hex
-from drengine.model.inventory import Inventory, KeyEntry
-from drengine.model.plan import Plan
-from drengine.trust.dsse import parse_json
-from drengine.trust.jwk import is_signed_by
+from drengine.runbook.types.plan import Plan
 
 SCHEMA: Final = "drengine/hsm-signature/v1"
 

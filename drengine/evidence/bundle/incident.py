@@ -11,12 +11,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from drengine.common.canonical_json import canonical, parse_strict, sha256_hex
+from drengine.common.files import read_bounded
+from drengine.engine.journal.verify import Problem
 from drengine.evidence.bundle.layout import MAX_DOCUMENT_BYTES, SUMS, is_safe_name
 from drengine.evidence.bundle.verify_bundle import BundleReport
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, VerifyReport
-from drengine.files import read_bounded
-from drengine.journal.verify import Problem
-from drengine.model.canonical import canonical, parse_strict, sha256_hex
 
 SCHEMA: Final = "drengine/incident-folder/v1"
 CONTENTS: Final = "incident.json"

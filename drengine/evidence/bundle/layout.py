@@ -12,14 +12,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.common.canonical_json import Json, JsonObject, canonical, sha256_hex
+from drengine.common.ids import RunId, run_file_name
+from drengine.engine.state.records import Record, documents_of, is_version_note
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.trust.dsse import STATEMENT
 from drengine.evidence.bundle.merkle import MerkleTree, content_of
-from drengine.model.canonical import Json, JsonObject, canonical, sha256_hex
-from drengine.model.facts import EvidenceFacts, ObjectiveFacts
-from drengine.model.ids import RunId, run_file_name
-from drengine.model.plan import Plan, PlanPart
-from drengine.model.records import Record, documents_of, is_version_note
-from drengine.model.records import RecordType as R
-from drengine.trust.dsse import STATEMENT
+from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
+from drengine.runbook.types.plan import Plan, PlanPart
 
 FORMAT: Final = "drengine/evidence-bundle/v1"
 PREDICATE: Final = "urn:drengine:dr-run:v1"

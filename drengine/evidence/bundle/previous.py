@@ -10,6 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from drengine.common.canonical_json import parse_canonical, parse_line
+from drengine.engine.journal.verify import Problem
+from drengine.engine.trust.check_approval import why_not_sealed, why_revoked
+from drengine.engine.trust.dsse import Envelope, parse_json, read_envelope
+from drengine.engine.trust.trust_folder import Trust
 from drengine.evidence.bundle.layout import (
     ACTIONS,
     ATTESTATION,
@@ -22,11 +27,6 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
-from drengine.journal.verify import Problem
-from drengine.model.canonical import parse_canonical, parse_line
-from drengine.trust.check_approval import why_not_sealed, why_revoked
-from drengine.trust.dsse import Envelope, parse_json, read_envelope
-from drengine.trust.register import Trust
 
 
 @dataclass(frozen=True, slots=True)

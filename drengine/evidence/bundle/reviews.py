@@ -14,7 +14,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.errors import DrError, InputError, InputFileError
+from drengine.common.canonical_json import Json, canonical, parse_line, sha256_hex
+from drengine.common.errors import DrError, InputError, InputFileError
+from drengine.common.files import read_file, write_new
+from drengine.common.times import utc_ms, utc_text
+from drengine.engine.trust.approvers import Approver, TrustedPublicKey
+from drengine.engine.trust.check_approval import verify_with
+from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
+from drengine.engine.trust.signatures import Signer, sign_envelope
+from drengine.engine.trust.trust_folder import NAME, ApproverRegister, describe_invalid_name
 from drengine.evidence.bundle.layout import (
     ATTESTATION,
     MANIFEST,
@@ -26,14 +34,6 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.evidence.bundle.seal import VERIFIER
 from drengine.evidence.bundle.verify_folder import FolderCheck
-from drengine.files import read_file, write_new
-from drengine.model.canonical import Json, canonical, parse_line, sha256_hex
-from drengine.model.times import utc_ms, utc_text
-from drengine.trust.approvers import Approver, TrustedPublicKey
-from drengine.trust.check_approval import verify_with
-from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
-from drengine.trust.register import NAME, ApproverRegister, describe_invalid_name
-from drengine.trust.signatures import Signer, sign_envelope
 
 REVIEW: Final = "urn:drengine:review:v1"
 FINDING: Final = "finding"

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from drengine.errors import DrError
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId, root_of
+from drengine.engine.journal.chain import RunRow
+from drengine.engine.journal.store import JournalStore
+from drengine.estate.recovery.purpose import origin_of
 from drengine.evidence.bundle.folder import read_sources
-from drengine.evidence.facts.purpose import origin_of
-from drengine.journal.chain import RunRow
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject
-from drengine.model.ids import RunId, root_of
-from drengine.model.runbook import RunClass
+from drengine.runbook.types.runbook import RunClass
 
 
 def scenario_document(store: JournalStore, run: RunId, every_ms: int | None) -> JsonObject:

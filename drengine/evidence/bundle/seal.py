@@ -12,7 +12,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.errors import InputError, JournalError
+from drengine.common.canonical_json import JsonObject, canonical, parse_canonical, sha256_hex
+from drengine.common.errors import InputError, JournalError
+from drengine.common.ids import RunId, run_file_name
+from drengine.common.installation import build_name, template_folder
+from drengine.common.shell import command
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import Record
+from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope
+from drengine.engine.trust.signatures import Signer, sign_envelope
 from drengine.evidence.bundle.folder import Sources, facts_bytes, read_sources, write_files
 from drengine.evidence.bundle.layout import (
     ACTIONS,
@@ -43,17 +51,9 @@ from drengine.evidence.bundle.layout import (
 )
 from drengine.evidence.bundle.verify_folder import MAX_FILES
 from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.render import README, bundle_readme, reports_of
-from drengine.installation import build_name, template_folder
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import JsonObject, canonical, parse_canonical, sha256_hex
-from drengine.model.facts import EvidenceFacts
-from drengine.model.ids import RunId, run_file_name
-from drengine.model.plan import Plan
-from drengine.model.records import Record
-from drengine.shell import command
-from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope
-from drengine.trust.signatures import Signer, sign_envelope
+from drengine.runbook.types.plan import Plan
 
 VERIFIER: Final = "verify.py"
 """The verifier that ships in every bundle, byte for byte; it imports nothing of drengine."""

@@ -22,19 +22,19 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from drengine.azure.proxy import without_proxy_password
-from drengine.errors import DrError, InputError, InputFileError
+from drengine.common.canonical_json import Json, canonical
+from drengine.common.errors import DrError, InputError, InputFileError
+from drengine.common.files import read_bounded, write_new, write_whole
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.trust.dsse import parse_json
+from drengine.engine.trust.signatures import run
 from drengine.evidence.bundle.layout import ATTESTATION, MAX_DOCUMENT_BYTES, STAMPS
 from drengine.evidence.facts.planned import outline_of
-from drengine.files import read_bounded, write_new, write_whole
-from drengine.journal.store import JournalStore
-from drengine.model.canonical import Json, canonical
-from drengine.model.ids import RunId, root_of
-from drengine.model.plan import Plan, PlanPart
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.shell import command
-from drengine.trust.dsse import parse_json
-from drengine.trust.signatures import run
+from drengine.runbook.types.plan import Plan, PlanPart
 
 MAX_TOKEN_BYTES: Final = 1 << 20
 ANSWER_SECONDS: Final = 20.0

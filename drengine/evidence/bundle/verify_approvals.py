@@ -11,7 +11,26 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.errors import DrError
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.errors import DrError
+from drengine.common.times import SKEW_MS, utc_seconds
+from drengine.engine.state.first_record import FirstRecord, as_first_record
+from drengine.engine.state.notes import NOTED
+from drengine.engine.state.records import KIT_VERSION, Record, is_version_note
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import NOT_INDEPENDENT, SECOND_PERSON, UNVERIFIED
+from drengine.engine.trust.approval import (
+    DECISIONS,
+    NOTE,
+    ApprovalStatement,
+    Asked,
+    Judged,
+    Terms,
+    asked_to_deliver,
+    asked_to_note,
+)
+from drengine.engine.trust.check_approval import check_signed_decision, terms_of
+from drengine.engine.trust.trust_folder import ApproverRegister
 from drengine.evidence.bundle.layout import (
     SIGNED_RECORDS,
     approval_name,
@@ -25,29 +44,10 @@ from drengine.evidence.bundle.verify_order import ORDER_RECORDS, GateOrder
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
-from drengine.kit.chain import judge_in_version, version_label, why_not_next
-from drengine.kit.version import Version, read_version
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.model.first_record import FirstRecord, as_first_record
-from drengine.model.incident import NOTED
-from drengine.model.plan import Plan
-from drengine.model.records import KIT_VERSION, Record, is_version_note
-from drengine.model.records import RecordType as R
-from drengine.model.run import NOT_INDEPENDENT, SECOND_PERSON, UNVERIFIED
-from drengine.model.runbook import Runbook
-from drengine.model.times import SKEW_MS, utc_seconds
-from drengine.trust.approval import (
-    DECISIONS,
-    NOTE,
-    ApprovalStatement,
-    Asked,
-    Judged,
-    Terms,
-    asked_to_deliver,
-    asked_to_note,
-)
-from drengine.trust.check_approval import check_signed_decision, terms_of
-from drengine.trust.register import ApproverRegister
+from drengine.kit.format.chain import judge_in_version, version_label, why_not_next
+from drengine.kit.format.version import Version, read_version
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import Runbook
 
 _SET_BACK_TOLERANCE_MS: Final = 5_000
 _WATCHED: Final = frozenset(

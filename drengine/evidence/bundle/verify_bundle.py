@@ -16,6 +16,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from drengine.common.canonical_json import digest, parse_canonical, parse_line, sha256_hex
+from drengine.common.files import read_bounded
+from drengine.common.installation import template_folder
+from drengine.engine.journal.verify import Problem
+from drengine.engine.trust.approvers import TrustedPublicKey
+from drengine.engine.trust.check_approval import why_not_sealed, why_revoked
+from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
+from drengine.engine.trust.trust_folder import ApproverRegister, Trust
 from drengine.evidence.bundle.compare_facts import describe_other_build, is_this_build
 from drengine.evidence.bundle.hsm_signature import signature_problem
 from drengine.evidence.bundle.layout import (
@@ -58,17 +66,9 @@ from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
 from drengine.evidence.facts.json_fields import mapping, objects
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.render import README, bundle_readme, reports_beside
 from drengine.evidence.text import utc
-from drengine.files import read_bounded
-from drengine.installation import template_folder
-from drengine.journal.verify import Problem
-from drengine.model.canonical import digest, parse_canonical, parse_line, sha256_hex
-from drengine.model.facts import EvidenceFacts
-from drengine.trust.approvers import TrustedPublicKey
-from drengine.trust.check_approval import why_not_sealed, why_revoked
-from drengine.trust.dsse import MAX_ENVELOPE_BYTES, Envelope, parse_json, read_envelope
-from drengine.trust.register import ApproverRegister, Trust
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,15 @@ from pathlib import Path
 from threading import Event
 from typing import Any, Final, TypeAlias
 
-from drengine.errors import DrError
+from drengine.common.canonical_json import digest, parse_canonical, sha256_hex
+from drengine.common.errors import DrError
+from drengine.common.files import is_litter, read_file
+from drengine.common.ids import RunId, child_id, root_of, run_id_of
+from drengine.engine.journal import verify as journal_verify
+from drengine.engine.journal.verify import Problem
+from drengine.engine.state.first_record import as_first_record
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.bundle.compare_facts import (
     as_known_to_sealer,
     comparable_numbers,
@@ -44,17 +52,9 @@ from drengine.evidence.bundle.layout import (
 from drengine.evidence.facts.collect import FactCollector, read_plan
 from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns
 from drengine.evidence.facts.trace import Load
+from drengine.evidence.facts.types import FACTS_SCHEMA, FIRST_MEASURE, MEASURE, EvidenceFacts
 from drengine.evidence.report.render import numbers_of, read_numbers, render_html
-from drengine.files import is_litter, read_file
-from drengine.journal import verify as journal_verify
-from drengine.journal.verify import Problem
-from drengine.model.canonical import digest, parse_canonical, sha256_hex
-from drengine.model.facts import FACTS_SCHEMA, FIRST_MEASURE, MEASURE, EvidenceFacts
-from drengine.model.first_record import as_first_record
-from drengine.model.ids import RunId, child_id, root_of, run_id_of
-from drengine.model.plan import Plan
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
+from drengine.runbook.types.plan import Plan
 
 MAX_FILES: Final = 100_000
 _BLOCK_BYTES: Final = 8 << 20
@@ -570,7 +570,7 @@ _AGREEMENT_RECORDS: Final = frozenset(
 """The types of records that plan and chain can disagree about."""
 
 
-# `journal/codec` has checked the hashes and `engine/core/fold` the order of steps. This compares a
+# The journal's codec has checked the hashes, and the fold the order of steps. This compares a
 # chain with the plan, the inputs, and the digests that approvals are bound to.
 class PlanAgreement:
     """Compares one chain with its plan, record by record."""

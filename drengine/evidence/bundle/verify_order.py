@@ -13,15 +13,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from drengine.common.times import SKEW_MS
 from drengine.engine.core.gates import nearest_gates
+from drengine.engine.state.first_record import FirstRecord, as_first_record
+from drengine.engine.state.records import KIT_VERSION, Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import CheckedGates
 from drengine.evidence.facts.json_fields import text, texts
-from drengine.model.catalogue import RequestKind
-from drengine.model.first_record import FirstRecord, as_first_record
-from drengine.model.records import KIT_VERSION, Record
-from drengine.model.records import RecordType as R
-from drengine.model.run import CheckedGates
-from drengine.model.runbook import Runbook, Step
-from drengine.model.times import SKEW_MS
+from drengine.runbook.types.catalogue import RequestKind
+from drengine.runbook.types.runbook import Runbook, Step
 
 ORDER_RECORDS: Final = frozenset(
     {

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 from drengine.evidence.bundle.layout import ATTESTATION, STAMPS, is_stamp
 from drengine.evidence.bundle.timestamps import (
     EARLY_MS,
@@ -21,9 +22,8 @@ from drengine.evidence.bundle.timestamps import (
 )
 from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import FolderCheck
+from drengine.evidence.facts.types import CLOCK_LIMIT_MS
 from drengine.evidence.text import duration, utc
-from drengine.model.facts import CLOCK_LIMIT_MS
-from drengine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 
 CHECKPOINT: Final = "drengine/checkpoint/v1"
 STAMPS_SCHEMA: Final = "drengine/stamps/v1"

@@ -13,10 +13,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.errors import InternalError
+from drengine.common.errors import InternalError
 from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.facts.corrective_actions import FollowUp
-from drengine.model.facts import EvidenceFacts
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.runbook.yaml import parse_yaml
 
 SUPPORTED: Final = "supported by this run"

@@ -1,7 +1,7 @@
 """Collect the facts of a run and its children from their records.
 
-All evidence starts here. Hashes are not checked again: `journal/codec` does that when a chain
-is read.
+All evidence starts here. Hashes are not checked again: `engine/journal/codec` does that when a
+chain is read.
 """
 
 from __future__ import annotations
@@ -10,7 +10,20 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from drengine.errors import InputError
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import InputError
+from drengine.engine.state.notes import FoundLoss, NoteFacts
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import (
+    NOT_INDEPENDENT,
+    PROVED_BY_USE,
+    RunStatus,
+    StepState,
+    manual_tasks,
+)
+from drengine.estate.consumers.listeners import reported_listeners
+from drengine.estate.recovery.outcome import NOT_AWAITED
+from drengine.estate.recovery.read_tasks import tasks_of_runs
 from drengine.evidence.facts.deviations import (
     clock_deviations,
     clocks_of,
@@ -38,20 +51,7 @@ from drengine.evidence.facts.proofs import (
 )
 from drengine.evidence.facts.times import run_times
 from drengine.evidence.facts.trace import ChainTrace, Load, no_document
-from drengine.evidence.facts.verdict import (
-    ObjectiveStart,
-    criteria_of,
-    data_age,
-    incident_of,
-    is_recovery,
-    is_talked_through,
-    recovery_time,
-    reported_objectives,
-    times_of,
-    verdict_of,
-)
-from drengine.model.canonical import JsonObject
-from drengine.model.facts import (
+from drengine.evidence.facts.types import (
     MEASURE,
     CustodyFacts,
     DatabaseFacts,
@@ -66,13 +66,19 @@ from drengine.model.facts import (
     OverrideFacts,
     RunFacts,
 )
-from drengine.model.incident import FoundLoss, NoteFacts
-from drengine.model.listeners import reported_listeners
-from drengine.model.outcome import NOT_AWAITED
-from drengine.model.plan import Plan
-from drengine.model.read_tasks import tasks_of_runs
-from drengine.model.records import Record
-from drengine.model.run import NOT_INDEPENDENT, PROVED_BY_USE, RunStatus, StepState, manual_tasks
+from drengine.evidence.facts.verdict import (
+    ObjectiveStart,
+    criteria_of,
+    data_age,
+    incident_of,
+    is_recovery,
+    is_talked_through,
+    recovery_time,
+    reported_objectives,
+    times_of,
+    verdict_of,
+)
+from drengine.runbook.types.plan import Plan
 
 
 def collect(

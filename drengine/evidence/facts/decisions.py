@@ -10,7 +10,15 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from drengine.common.canonical_json import JsonObject, digest, parse_line
+from drengine.common.times import utc_seconds
 from drengine.engine.core.scope import expression_scope, is_irreversible
+from drengine.engine.state.first_record import FirstRecord
+from drengine.engine.state.records import Record, register_in
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, StepStatus
+from drengine.engine.trust.approval import is_standing, read_standing
+from drengine.engine.trust.approvers import Approver
 from drengine.evidence.facts.json_fields import (
     count,
     findings,
@@ -23,16 +31,8 @@ from drengine.evidence.facts.json_fields import (
     texts,
 )
 from drengine.evidence.facts.planned import Outline
-from drengine.model.canonical import JsonObject, digest, parse_line
-from drengine.model.facts import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
-from drengine.model.first_record import FirstRecord
-from drengine.model.records import Record, register_in
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, StepStatus
-from drengine.model.runbook import Step
-from drengine.model.times import utc_seconds
-from drengine.trust.approval import is_standing, read_standing
-from drengine.trust.approvers import Approver
+from drengine.evidence.facts.types import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
+from drengine.runbook.types.runbook import Step
 
 
 def _describe_standing_approval(envelope: object) -> str:

@@ -11,6 +11,14 @@ from dataclasses import dataclass, field, replace
 from functools import reduce
 from typing import Final, cast
 
+from drengine.common.canonical_json import JsonObject
+from drengine.common.traits import Trait
+from drengine.engine.state.first_record import FirstRecord
+from drengine.engine.state.notes import NOTED, TIMES
+from drengine.engine.state.read_traits import traits_of_record
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import REPAIRED, RunState, RunStatus, unverified_operator
 from drengine.evidence.facts.decisions import Deciders
 from drengine.evidence.facts.json_fields import (
     clock_offsets_ms,
@@ -20,17 +28,9 @@ from drengine.evidence.facts.json_fields import (
     text,
     texts,
 )
+from drengine.evidence.facts.types import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, EvidenceFacts
 from drengine.evidence.text import duration
-from drengine.model.canonical import JsonObject
-from drengine.model.facts import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, EvidenceFacts
-from drengine.model.findings import Severity
-from drengine.model.first_record import FirstRecord
-from drengine.model.incident import NOTED, TIMES
-from drengine.model.read_traits import traits_of_record
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.run import REPAIRED, RunState, RunStatus, unverified_operator
-from drengine.model.traits import Trait
+from drengine.runbook.types.findings import Severity
 
 VIRTUAL: Final = "virtual time went back"
 """The kind of the deviation that a lab's virtual time jumped back."""

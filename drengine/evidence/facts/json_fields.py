@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from drengine.model.canonical import JsonObject
-from drengine.model.facts import FindingFacts, Moment, RequestFacts
-from drengine.model.read_traits import traits_of_finding, unchecked_output
-from drengine.model.records import Record
+from drengine.common.canonical_json import JsonObject
+from drengine.engine.state.read_traits import traits_of_finding, unchecked_output
+from drengine.engine.state.records import Record
+from drengine.evidence.facts.types import FindingFacts, Moment, RequestFacts
 
 _FIRST_ERROR_STATUS: Final = 400
 _NOT_FOUND: Final = 404

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.estate.recovery.outcome import Reached
+from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts, Share
 from drengine.evidence.text import duration
-from drengine.model.facts import EvidenceFacts, ObjectiveFacts, Share
-from drengine.model.outcome import Reached
 
 _MAX_CAUSES: Final = 5
 _ACTIVITIES: Final = {

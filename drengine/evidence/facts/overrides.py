@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from drengine.engine.state.records import ADDED_OUTPUTS, Record
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.facts.json_fields import mapping, moment, text
-from drengine.model.facts import OverrideFacts
-from drengine.model.records import ADDED_OUTPUTS, Record
-from drengine.model.records import RecordType as R
+from drengine.evidence.facts.types import OverrideFacts
 
 _KINDS: Final = {
     R.STEP_SKIPPED: "skipped",

@@ -12,16 +12,16 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Final
 
+from drengine.common.errors import DrError, InputError, RunbookError
+from drengine.common.ids import RunId, child_id, root_of
 from drengine.engine.core.scope import fan_out_items
-from drengine.errors import DrError, InputError, RunbookError
+from drengine.engine.state.first_record import FirstRecord, as_first_record
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.text import cut
-from drengine.model.first_record import FirstRecord, as_first_record
-from drengine.model.ids import RunId, child_id, root_of
-from drengine.model.plan import DerivedStep, Plan, PlanPart, with_derived
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import Runbook, Step
+from drengine.runbook.types.plan import DerivedStep, Plan, PlanPart, with_derived
+from drengine.runbook.types.runbook import Runbook, Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +60,8 @@ def outline_of_part(part: PlanPart) -> Outline:
 @lru_cache(maxsize=64)
 def _parse_runbook(runbook_text: str, name: str, derived: tuple[DerivedStep, ...]) -> Runbook:
     """Parse a plan's runbook, or raise `InputError`. Cached, since many chains share one."""
+    from drengine.runbook.loading.schema import RunbookDoc, build_runbook, read_as  # noqa: PLC0415 - loads pydantic
     from drengine.runbook.problems import Problems  # noqa: PLC0415 - loads the YAML parser
-    from drengine.runbook.schema import RunbookDoc, build_runbook, read_as  # noqa: PLC0415 - loads pydantic
     from drengine.runbook.yaml import parse_yaml  # noqa: PLC0415 - as above
 
     try:

@@ -15,24 +15,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from drengine.errors import DrError
-from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
-from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
-from drengine.evidence.facts.purpose import PROVES_PROTECTION, steps_that
-from drengine.evidence.facts.trace import ChainTrace, StepTrace
-from drengine.model.database_status import is_online
-from drengine.model.facts import (
-    Criterion,
-    DatabaseFacts,
-    EvidenceFacts,
-    KeyFacts,
-    KeyInventory,
-    NotAwaitedDatabase,
-    RoleContinuity,
-)
-from drengine.model.findings import format_count
-from drengine.model.key_state import HasKey
-from drengine.model.outcome import (
+from drengine.common.errors import DrError
+from drengine.common.times import instant_ms
+from drengine.engine.state.records import expand_excerpts
+from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.key_state import HasKey
+from drengine.estate.recovery.outcome import (
     CONSUMER_NAMES,
     LOSSES,
     NONE_EXPECTED,
@@ -47,11 +36,22 @@ from drengine.model.outcome import (
     ProtectionFacts,
     UsersFacts,
 )
-from drengine.model.plan import PlanPart
-from drengine.model.records import expand_excerpts
-from drengine.model.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
-from drengine.model.runbook import Step
-from drengine.model.times import instant_ms
+from drengine.estate.recovery.purpose import PROVES_PROTECTION, steps_that
+from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
+from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
+from drengine.evidence.facts.trace import ChainTrace, StepTrace
+from drengine.evidence.facts.types import (
+    Criterion,
+    DatabaseFacts,
+    EvidenceFacts,
+    KeyFacts,
+    KeyInventory,
+    NotAwaitedDatabase,
+    RoleContinuity,
+)
+from drengine.runbook.types.findings import format_count
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import Step
 
 KEYS: Final = "proof.keys"
 ROLES: Final = "proof.roles"

@@ -19,8 +19,8 @@ from heapq import heappop, heappush
 from itertools import pairwise
 from typing import Final
 
-from drengine.model.facts import EvidenceFacts, RunFacts, Share, StepFacts, Stretch
-from drengine.model.times import MINUTE_MS
+from drengine.common.times import MINUTE_MS
+from drengine.evidence.facts.types import EvidenceFacts, RunFacts, Share, StepFacts, Stretch
 
 _FIRST_POLL_MS: Final = MINUTE_MS
 """A resumed run finds out within this time that Azure has finished an operation meanwhile."""

@@ -17,6 +17,21 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from drengine.engine.state.run import RunState, RunStatus, StepStatus
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.key_validation import UNTESTED
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
+from drengine.estate.consumers.listeners import DELETED_LISTENERS, reported_listeners
+from drengine.estate.recovery.outcome import NAMED, UNPLANNED, ConsumerFacts
+from drengine.estate.recovery.purpose import (
+    FAILS_OVER_GROUP,
+    RESTORES_KEY_ACCESS,
+    REVALIDATES,
+    SWITCHES_CONSUMER,
+    TRIES_KEY,
+    steps_that,
+    working_groups_of,
+)
 from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
     CONSUMERS,
@@ -31,19 +46,15 @@ from drengine.evidence.facts.proofs import (
     last_consumer_search,
     proofs_of,
 )
-from drengine.evidence.facts.purpose import (
-    FAILS_OVER_GROUP,
-    RESTORES_KEY_ACCESS,
-    REVALIDATES,
-    SWITCHES_CONSUMER,
-    TRIES_KEY,
-    steps_that,
-    working_groups_of,
+from drengine.evidence.facts.recovery_times import (
+    Confirmation,
+    ExemptConsumer,
+    Exemption,
+    ListenerOutage,
+    RecoveryTimes,
 )
 from drengine.evidence.facts.trace import ChainTrace
-from drengine.model.consumers import MANAGED_INSTANCE
-from drengine.model.database_status import is_online
-from drengine.model.facts import (
+from drengine.evidence.facts.types import (
     FIRST_MEASURE,
     MEASURE,
     THIRD_MEASURE,
@@ -51,20 +62,9 @@ from drengine.model.facts import (
     IncidentFacts,
     Moment,
 )
-from drengine.model.key_validation import UNTESTED
-from drengine.model.known_inputs import as_names
-from drengine.model.listeners import DELETED_LISTENERS, reported_listeners
-from drengine.model.outcome import NAMED, UNPLANNED, ConsumerFacts
-from drengine.model.plan import Plan
-from drengine.model.plan_summary import PlannedLeg
-from drengine.model.recovery_times import (
-    Confirmation,
-    ExemptConsumer,
-    Exemption,
-    ListenerOutage,
-    RecoveryTimes,
-)
-from drengine.model.run import RunState, RunStatus, StepStatus
+from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.plan_summary import PlannedLeg
 
 LAST_CONSUMER: Final = "the last consumer that was switched"
 LAST_FAILOVER: Final = "the last failover"

@@ -10,9 +10,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from drengine.actions.rules.sql import INACCESSIBLE, KEY_LOST
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import JournalDamaged
+from drengine.common.times import instant_ms
 from drengine.engine.core.fold import apply, initial_state
 from drengine.engine.core.lifecycle import TRIGGERS
-from drengine.errors import JournalDamaged
+from drengine.engine.state.first_record import as_first_record
+from drengine.engine.state.notes import NOTED, TIMES, NoteFacts, TimeFacts
+from drengine.engine.state.records import Record, expand_excerpts, is_version_note
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
 from drengine.evidence.facts.decisions import Deciders, PeopleLog, is_point_of_no_return
 from drengine.evidence.facts.deviations import ClockLog, DeviationLog
 from drengine.evidence.facts.json_fields import (
@@ -29,8 +37,7 @@ from drengine.evidence.facts.json_fields import (
 )
 from drengine.evidence.facts.overrides import read_override
 from drengine.evidence.facts.planned import Outline, outline_of
-from drengine.model.canonical import JsonObject
-from drengine.model.facts import (
+from drengine.evidence.facts.types import (
     FIRST_MEASURE,
     MEASURE,
     CeremonyFacts,
@@ -45,15 +52,8 @@ from drengine.model.facts import (
     StepFacts,
     Stretch,
 )
-from drengine.model.first_record import as_first_record
-from drengine.model.incident import NOTED, TIMES, NoteFacts, TimeFacts
-from drengine.model.plan import Plan
-from drengine.model.records import Record, expand_excerpts, is_version_note
-from drengine.model.records import RecordType as R
-from drengine.model.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
-from drengine.model.runbook import Step
-from drengine.model.times import instant_ms
-from drengine.rules.sql import INACCESSIBLE, KEY_LOST
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import Step
 
 _SHARE_BY_STATUS: Final = {
     StepStatus.CHECKING: Share.WORK,

@@ -10,7 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.evidence.facts import earlier_plans
+from drengine.common.times import instant_ms
+from drengine.engine.state.notes import TIMES, FoundLoss, TimeFacts
+from drengine.engine.state.run import RunStatus, StepStatus
+from drengine.estate.recovery import earlier_plans
+from drengine.estate.recovery.outcome import Holds, Reached, UsersFacts, Verdict
 from drengine.evidence.facts.json_fields import flag, mapping, moment
 from drengine.evidence.facts.proofs import (
     CONSUMERS,
@@ -29,7 +33,7 @@ from drengine.evidence.facts.proofs import (
 )
 from drengine.evidence.facts.times import restored_at
 from drengine.evidence.facts.trace import ChainTrace
-from drengine.model.facts import (
+from drengine.evidence.facts.types import (
     FIRST_MEASURE,
     MEASURE,
     SECOND_MEASURE,
@@ -40,12 +44,8 @@ from drengine.model.facts import (
     PointOfNoReturn,
     RunFacts,
 )
-from drengine.model.findings import format_count
-from drengine.model.incident import TIMES, FoundLoss, TimeFacts
-from drengine.model.outcome import Holds, Reached, UsersFacts, Verdict
-from drengine.model.plan import Plan
-from drengine.model.run import RunStatus, StepStatus
-from drengine.model.times import instant_ms
+from drengine.runbook.types.findings import format_count
+from drengine.runbook.types.plan import Plan
 
 RESTORES: Final = ("hsm.restore", "living.restore")
 _TABLETOP: Final = "a tabletop recovers and proves nothing"

@@ -7,12 +7,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from drengine.estate.recovery.outcome import Holds, Reached, Verdict
 from drengine.evidence.facts.corrective_actions import RecoveryAftermath
 from drengine.evidence.facts.deviations import UNVERIFIED_OPERATOR
-from drengine.evidence.report.outcome import count_databases, format_verdict
-from drengine.evidence.report.results import consumers_of, recovers
-from drengine.evidence.report.summary import happenings_of, irreversible_requests
-from drengine.model.facts import (
+from drengine.evidence.facts.types import (
     DeliveryFacts,
     EvidenceFacts,
     FindingFacts,
@@ -20,8 +18,10 @@ from drengine.model.facts import (
     RunFacts,
     StepFacts,
 )
-from drengine.model.outcome import Holds, Reached, Verdict
-from drengine.model.runbook import RunClass
+from drengine.evidence.report.outcome import count_databases, format_verdict
+from drengine.evidence.report.results import consumers_of, recovers
+from drengine.evidence.report.summary import happenings_of, irreversible_requests
+from drengine.runbook.types.runbook import RunClass
 
 
 class Tone(StrEnum):

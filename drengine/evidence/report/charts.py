@@ -10,11 +10,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.evidence.report.results import left_out
-from drengine.evidence.text import clock, cut, duration, utc
-from drengine.model.auto_heal import earliest_deadline_ms, earliest_start_ms
-from drengine.model.database_status import is_online
-from drengine.model.facts import (
+from drengine.common.times import MINUTE_MS
+from drengine.engine.state.notes import NoteFacts
+from drengine.estate.consumers.auto_heal import earliest_deadline_ms, earliest_start_ms
+from drengine.estate.consumers.database_status import is_online
+from drengine.evidence.facts.types import (
     DatabaseLook,
     EvidenceFacts,
     GateFacts,
@@ -24,8 +24,8 @@ from drengine.model.facts import (
     StepFacts,
     Stretch,
 )
-from drengine.model.incident import NoteFacts
-from drengine.model.times import MINUTE_MS
+from drengine.evidence.report.results import left_out
+from drengine.evidence.text import clock, cut, duration, utc
 
 WIDTH: Final = 880
 LABELS: Final = 262

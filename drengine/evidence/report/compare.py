@@ -6,12 +6,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.common.canonical_json import JsonObject
+from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.controls import all_controls, supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
+from drengine.evidence.facts.types import EvidenceFacts, StepFacts
 from drengine.evidence.report.summary import happenings_of
-from drengine.model.canonical import JsonObject
-from drengine.model.facts import EvidenceFacts, StepFacts
-from drengine.model.outcome import Verdict
 
 NEVER: Final = "never tested"
 _RECOVERED_VERDICTS: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)

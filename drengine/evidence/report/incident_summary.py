@@ -7,8 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
+from drengine.common.times import DAY_MS, HOUR_MS, MINUTE_MS, instant_ms
+from drengine.engine.state.notes import FoundLoss
+from drengine.estate.recovery.outcome import Reached
+from drengine.evidence.facts.recovery_times import RecoveryTimes
 from drengine.evidence.facts.time_parts import divide_time
 from drengine.evidence.facts.times import incident_times
+from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
 from drengine.evidence.report.people import Participation, people_of
 from drengine.evidence.report.times import (
     KEYS_BACK,
@@ -20,11 +25,6 @@ from drengine.evidence.report.times import (
     rows_beside_times,
 )
 from drengine.evidence.text import duration, utc
-from drengine.model.facts import EvidenceFacts, ObjectiveFacts
-from drengine.model.incident import FoundLoss
-from drengine.model.outcome import Reached
-from drengine.model.recovery_times import RecoveryTimes
-from drengine.model.times import DAY_MS, HOUR_MS, MINUTE_MS, instant_ms
 
 _PART_NAMES: Final = {
     "noticing": "until detection",

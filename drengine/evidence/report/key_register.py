@@ -10,13 +10,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Final
 
-from drengine.model.addresses import is_on_host
-from drengine.model.cloud import KeyVersion, RoleAssignment
-from drengine.model.consumers import kind_of
-from drengine.model.inventory import Inventory, KeyEntry
-from drengine.model.key_users import key_and_version, key_of_role
-from drengine.model.named_servers import listed_versions, title_of
-from drengine.model.times import utc_seconds
+from drengine.common.addresses import is_on_host
+from drengine.common.times import utc_seconds
+from drengine.estate.azure_resources import KeyVersion, RoleAssignment
+from drengine.estate.consumers.key_users import key_and_version, key_of_role
+from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.consumers.named_servers import listed_versions, title_of
+from drengine.estate.inventory import Inventory, KeyEntry
 
 NOT_RECORDED: Final = "not recorded"
 NOTE: Final = (

@@ -6,8 +6,28 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from drengine.common.traits import Trait
+from drengine.engine.state.run import StepStatus as S
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.listeners import LostListener
+from drengine.estate.recovery.follow_up import (
+    CONSUMERS,
+    FAILOVER_GROUPS,
+    PROTECTORS,
+    protect_command,
+)
+from drengine.estate.recovery.outcome import (
+    Holds,
+    KeyCount,
+    Loss,
+    ProtectionFacts,
+    Verdict,
+    format_reseed_suffix,
+    qualify_verdict,
+)
+from drengine.estate.recovery.purpose import FINDS_LOST_SETTINGS, INSPECTS_CANDIDATE
 from drengine.evidence.facts.corrective_actions import RecoveryAftermath
-from drengine.evidence.facts.purpose import FINDS_LOST_SETTINGS, INSPECTS_CANDIDATE
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -32,23 +52,8 @@ from drengine.evidence.text import (
     protection_details,
     protection_sentence,
 )
-from drengine.model.catalogue import COMMANDS
-from drengine.model.database_status import is_online
-from drengine.model.facts import EvidenceFacts
-from drengine.model.findings import format_count
-from drengine.model.follow_up import CONSUMERS, FAILOVER_GROUPS, PROTECTORS, protect_command
-from drengine.model.listeners import LostListener
-from drengine.model.outcome import (
-    Holds,
-    KeyCount,
-    Loss,
-    ProtectionFacts,
-    Verdict,
-    format_reseed_suffix,
-    qualify_verdict,
-)
-from drengine.model.run import StepStatus as S
-from drengine.model.traits import Trait
+from drengine.runbook.types.catalogue import COMMANDS
+from drengine.runbook.types.findings import format_count
 
 _INSTANCE: Final = "microsoft.sql/managedinstances"
 _AT_THE_END: Final = " when the run ended."

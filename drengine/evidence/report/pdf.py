@@ -11,8 +11,8 @@ import os
 import re
 from typing import Any, Final
 
-from drengine.errors import InputError
-from drengine.installation import install_command
+from drengine.common.errors import InputError
+from drengine.common.installation import install_command
 
 PROFILE: Final = "pdf/a-3b"
 _PANGO: Final = "   # and Pango: on Debian, apt install libpangoft2-1.0-0"

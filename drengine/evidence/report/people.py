@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.evidence.facts.json_fields import is_simulated, person
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.summary import child_names
 from drengine.evidence.text import join_names, utc
-from drengine.model.facts import EvidenceFacts
 
 _LATE_MS: Final = 120_000
 _ACT_BY_DEVIATION: Final = {

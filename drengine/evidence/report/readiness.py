@@ -11,28 +11,23 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.evidence.facts.purpose import (
-    TAKES_INVENTORY,
-    Purpose,
-    purpose_of,
-    steps_that,
-)
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.ids import part_of_id
+from drengine.common.shell import command
+from drengine.common.times import DAY_MS
+from drengine.engine.state.first_record import FirstRecord, as_first_record
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.estate.complete_inventory import KEPT_RESOURCES, UNREAD, UNSEARCHED_USERS
+from drengine.estate.consumers.key_users import CONSUMER_KEY, GAP, SUBJECT
+from drengine.estate.consumers.named_servers import SERVER_KEY
+from drengine.estate.differences.check_snapshot import PROTECTED
+from drengine.estate.differences.replacement import REPLACED
+from drengine.estate.recovery.loss_forecast import Forecast
+from drengine.estate.recovery.purpose import TAKES_INVENTORY, Purpose, purpose_of, steps_that
 from drengine.evidence.text import utc
-from drengine.model.canonical import sha256_hex
-from drengine.model.findings import STOPS, Acceptance, format_count, format_names
-from drengine.model.first_record import FirstRecord, as_first_record
-from drengine.model.forecast import Forecast
-from drengine.model.ids import part_of_id
-from drengine.model.keep_known import KEPT_RESOURCES, UNREAD, UNSEARCHED_USERS
-from drengine.model.key_users import CONSUMER_KEY, GAP, SUBJECT
-from drengine.model.named_servers import SERVER_KEY
-from drengine.model.protected import PROTECTED
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.replacement import REPLACED
-from drengine.model.runbook import RunClass
-from drengine.model.times import DAY_MS
-from drengine.shell import command
+from drengine.runbook.types.findings import STOPS, Acceptance, format_count, format_names
+from drengine.runbook.types.runbook import RunClass
 
 _CHECK: Final = "check"
 STANDBY: Final = "standby"

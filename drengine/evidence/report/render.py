@@ -19,10 +19,18 @@ from jinja2.runtime import Context
 from markupsafe import Markup
 
 import drengine
+from drengine.common.canonical_json import JsonObject, digest, plain
+from drengine.common.installation import build_name, template_folder
+from drengine.common.shell import line_for_lab, text_for_lab
+from drengine.engine.state.tasks import ManualTask
+from drengine.estate.consumers.database_status import is_online
+from drengine.estate.recovery.outcome import Holds, Reached, Verdict, qualify_verdict
+from drengine.estate.recovery.read_tasks import find_task
 from drengine.evidence import text as words
 from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.facts.missed_objectives import missed_objectives_of
+from drengine.evidence.facts.types import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.report import appearance
 from drengine.evidence.report.charts import (
     LABELS,
@@ -65,14 +73,6 @@ from drengine.evidence.report.summary import (
     titles_of,
 )
 from drengine.evidence.report.times import describe_times_back, find_detection, rows_beside_times
-from drengine.installation import build_name, template_folder
-from drengine.model.canonical import JsonObject, digest, plain
-from drengine.model.database_status import is_online
-from drengine.model.facts import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
-from drengine.model.outcome import Holds, Reached, Verdict, qualify_verdict
-from drengine.model.read_tasks import find_task
-from drengine.model.tasks import ManualTask
-from drengine.shell import line_for_lab, text_for_lab
 
 _MOST_ROWS: Final = 100
 """The most keys or databases that a page lists; facts.json has them all."""

@@ -6,16 +6,16 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.engine.state.notes import NoteFacts, done_text
+from drengine.estate.consumers.database_status import is_inaccessible
+from drengine.estate.recovery.purpose import FAILS_OVER_GROUP
+from drengine.estate.recovery.read_tasks import find_task, most_urgent_first
 from drengine.evidence.facts.json_fields import mapping, objects, text
 from drengine.evidence.facts.proofs import CONSUMERS
-from drengine.evidence.facts.purpose import FAILS_OVER_GROUP
+from drengine.evidence.facts.types import EvidenceFacts, FindingFacts, StepFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
-from drengine.model.catalogue import WORK_ACTION
-from drengine.model.database_status import is_inaccessible
-from drengine.model.facts import EvidenceFacts, FindingFacts, StepFacts
-from drengine.model.incident import NoteFacts, done_text
-from drengine.model.known_inputs import as_names
-from drengine.model.read_tasks import find_task, most_urgent_first
+from drengine.runbook.types.catalogue import WORK_ACTION
+from drengine.runbook.types.known_inputs import as_names
 
 _AZURE_NAME: Final = re.compile(r"(?!.{8}-.{4}-.{4}-)[A-Za-z][\w-]{0,126}")
 """An input that names something in Azure: not a number, a time, or an application's id."""

@@ -11,6 +11,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from drengine.common.times import instant_ms
+from drengine.common.traits import Trait
+from drengine.engine.state.notes import DAILY_CHECK
+from drengine.estate.consumers.database_status import is_inaccessible, is_online
+from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.evidence.facts.deviations import (
     LEVELS,
     VIRTUAL,
@@ -21,6 +26,7 @@ from drengine.evidence.facts.deviations import (
 from drengine.evidence.facts.json_fields import mapping, person, text
 from drengine.evidence.facts.proofs import has_checked_consumers
 from drengine.evidence.facts.times import LAST_CONSUMER, LAST_FAILOVER, LAST_SEARCH
+from drengine.evidence.facts.types import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.evidence.report.outcome import details, headline
 from drengine.evidence.report.results import (
@@ -35,13 +41,7 @@ from drengine.evidence.report.results import (
     verification_message,
 )
 from drengine.evidence.text import cut, duration, join_names, minute, protection_sentence
-from drengine.model.database_status import is_inaccessible, is_online
-from drengine.model.facts import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
-from drengine.model.findings import format_count
-from drengine.model.incident import DAILY_CHECK
-from drengine.model.outcome import Reached, Verdict
-from drengine.model.times import instant_ms
-from drengine.model.traits import Trait
+from drengine.runbook.types.findings import format_count
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)

@@ -5,21 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from drengine.common.times import instant_ms
+from drengine.engine.state.notes import BY_ASSUMED_PROBE, BY_PROBE, BY_RECOVER, TIMES
+from drengine.engine.state.run import StepStatus
+from drengine.engine.state.tasks import SERVER_SETTINGS
+from drengine.estate.consumers.auto_heal import WINDOW_MS, earliest_deadline_ms
+from drengine.estate.consumers.database_status import is_inaccessible, is_online
+from drengine.estate.consumers.kinds import SQL_DATABASE, SQL_SERVER
+from drengine.estate.recovery.purpose import REVALIDATES_SERVER
 from drengine.evidence.facts.json_fields import person
-from drengine.evidence.facts.purpose import REVALIDATES_SERVER
+from drengine.evidence.facts.recovery_times import ListenerOutage, RecoveryTimes
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.charts import heal_window
 from drengine.evidence.report.outcome import missed_auto_heal
 from drengine.evidence.report.results import inaccessible_databases, left_out
 from drengine.evidence.text import duration, join_names, utc
-from drengine.model.auto_heal import WINDOW_MS, earliest_deadline_ms
-from drengine.model.consumers import SQL_DATABASE, SQL_SERVER
-from drengine.model.database_status import is_inaccessible, is_online
-from drengine.model.facts import EvidenceFacts
-from drengine.model.incident import BY_ASSUMED_PROBE, BY_PROBE, BY_RECOVER, TIMES
-from drengine.model.recovery_times import ListenerOutage, RecoveryTimes
-from drengine.model.run import StepStatus
-from drengine.model.tasks import SERVER_SETTINGS
-from drengine.model.times import instant_ms
 
 KEYS_BACK: Final = "Keys back"
 SERVICE_BACK: Final = "Service back"

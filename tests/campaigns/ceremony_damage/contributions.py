@@ -15,7 +15,7 @@ from drengine.ceremony.documents.contribution import (
     sign_statement,
 )
 from drengine.ceremony.documents.request import CeremonyRequest
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
 
 NOW = 1_790_000_000_000
 

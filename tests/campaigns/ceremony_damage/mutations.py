@@ -36,7 +36,7 @@ from drengine.ceremony.session.contribute import check_request_and_domain, requi
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import CombineSharesOrder
 from drengine.ceremony.workers.combine_shares import perform as join
-from drengine.errors import DrError
+from drengine.common.errors import DrError
 
 MASKS = (0x01, 0x20, 0x80)
 _TOOL = {"version": "0", "files_sha256": "0" * 64}

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from campaigns.estates.truth import Truth
-from drengine.model.outcome import Verdict
+from drengine.estate.recovery.outcome import Verdict
 
 _SAID = ("outcome", "reasons", "waiting_for", "left_out", "work_left")
 """The members of a run's result that a person reads on the last screen."""

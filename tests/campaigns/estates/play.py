@@ -29,20 +29,20 @@ from campaigns.estates.generate import (
     Story,
 )
 from campaigns.estates.truth import live_logs, read_truth, versions_of
-from drengine.app.status.view import RunFollower, RunView
+from drengine.common.ids import RunId, run_id_of
+from drengine.common.times import utc_text
 from drengine.drills.people import PLAYED, GateDecision, TimedPeople
 from drengine.drills.processes import Engine
 from drengine.drills.timekeeper import SteppedClock
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.run import StepState
 from drengine.lab import commands
 from drengine.lab.arm import scope
 from drengine.lab.consumers import estate as consumers
 from drengine.lab.hsm import roles
 from drengine.lab.spec import ConsumerSpec
 from drengine.lab.store import Store
-from drengine.model.ids import RunId, run_id_of
-from drengine.model.run import StepState
-from drengine.model.times import utc_text
+from drengine.runs.status.view import RunFollower, RunView
 
 MINUTE_MS = 60_000
 _LONGEST_MS = 12 * 60 * MINUTE_MS

@@ -18,15 +18,15 @@ from time import sleep
 from campaigns.failed_reads.judge import NAMES_CAUSE, describe_crashes
 from campaigns.failed_reads.stage import Outcome, Snapshot, Stage, open_stage
 from campaigns.failed_reads.wire import Failure, Fault, Recording, Wire
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
+from drengine.common.times import utc_text
 from drengine.drills.people import PlayedPeople
+from drengine.host.home import Home
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, KeySpec
 from drengine.lab.sql import state as sql
 from drengine.lab.store import reading
-from drengine.model.plan import Plan
-from drengine.model.times import utc_text
+from drengine.runbook.types.plan import Plan
+from drengine.runs.status.view import read_run
 
 _ESTATE = EstateSpec(keys=(KeySpec("sqlmi-tde"),), standalone=())
 _FAULTS = (Fault.REFUSED, Fault.SERVER_ERROR, Fault.THROTTLED, Fault.BROKEN)

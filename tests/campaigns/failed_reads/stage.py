@@ -20,15 +20,15 @@ from typing import Any
 from unittest import mock
 
 from campaigns.failed_reads.wire import Recording, Wire
-from drengine.app.recover import duration
-from drengine.azure import pace, pipeline
+from drengine.azure import pipeline, rate_limits
 from drengine.cli.main import run
-from drengine.clock import ACTIVITY, LabClock
+from drengine.common.clock import ACTIVITY, LabClock
 from drengine.drills import turns
 from drengine.drills.timekeeper import SteppedClock
 from drengine.lab import clock, commands, estatefile
 from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec, RoleSpec, SubscriptionSpec
-from drengine.runbook import loader
+from drengine.recover.planner import estimate_duration
+from drengine.runbook.loading import loader
 
 NEIGHBOURS = "neighbours"
 """A subscription of another team: it has a failover group, and nothing that uses the HSM."""
@@ -149,8 +149,8 @@ class Stage:
             stack.callback(ACTIVITY.reset, before)
             patch = lambda *what: stack.enter_context(mock.patch.object(*what))  # noqa: E731
             patch(pipeline.Pipeline, "__init__", create_without_sleep)
-            patch(pace.Pace, "slow_down", lambda *_: None)
-            patch(pace, "BUCKET", 10**6)
+            patch(rate_limits.Pace, "slow_down", lambda *_: None)
+            patch(rate_limits, "BUCKET", 10**6)
             patch(turns, "REQUEST_MS", 0)
             yield
 
@@ -164,8 +164,8 @@ def _without_repeated_work() -> Iterator[None]:
     """Leave out what no read affects, and what would take most of the time of a play."""
     with (
         mock.patch.object(loader, "_load", _load_runbook_once),
-        mock.patch.object(duration, "_estimate", _estimate_once),
-        mock.patch("drengine.app.recovery_plan.document.why_no_pdf", return_value="left out"),
+        mock.patch.object(estimate_duration, "_estimate", _estimate_once),
+        mock.patch("drengine.protect.recovery_plan.document.why_no_pdf", return_value="left out"),
     ):
         yield
 
@@ -187,7 +187,8 @@ _load_runbook_once = _remember(
     loader._load, lambda text, file, _, order=None, **__: (text, file, repr(order))
 )
 _estimate_once = _remember(
-    duration._estimate, lambda name, conditions, _, durations: (name, repr((conditions, durations)))
+    estimate_duration._estimate,
+    lambda name, conditions, _, durations: (name, repr((conditions, durations))),
 )
 
 

@@ -29,7 +29,7 @@ from campaigns.faults.judge import Verdict, judge, summary
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare, reopen
 from campaigns.faults.trial import Ended, Fault, Trial, exchanges
 from campaigns.plays.questions import choices_of, open_settings
-from drengine import failpoints
+from drengine.common import failpoints
 
 KILLED_AT = (*failpoints.PLACES,)
 READ_FAULTS = ("dropped", "503", "garbage")

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.faults import images, moments
-from drengine import failpoints
-from drengine.clock import LabClock
+from drengine.common import failpoints
+from drengine.common.clock import LabClock
 from drengine.lab.clock import LabHomeClock as LabOwnClock
 
 INBOX_MS = 15
@@ -95,9 +95,9 @@ def engine(
 
 
 def _exchange_clock(folder: Path, skew_ms: int) -> None:
-    from drengine.app.home import Home
-    from drengine.app.runs import drive
     from drengine.azure.transport import SharedTransport
+    from drengine.host.home import Home
+    from drengine.runs.drive import drive
 
     clock = JumpingClock(folder, skew_ms)
     real_world, real_exchange = drive.make_environment, SharedTransport._exchange

@@ -17,15 +17,15 @@ from support.launcher import Launcher
 from campaigns.faults.people import People
 from campaigns.faults.stage import AUTH, Stage
 from campaigns.faults.trial import Fault, Trial
-from drengine.app.status.view import RunFollower, RunView
+from drengine.common.ids import RunId, run_id_of
 from drengine.drills.situations import SITUATIONS
 from drengine.engine.core.fold import fold
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunStatus, StepStatus
 from drengine.lab import commands
-from drengine.model.ids import RunId, run_id_of
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunStatus, StepStatus
-from drengine.runbook.plan_file import read_plan
+from drengine.runbook.planning.plan_file import read_plan
+from drengine.runs.status.view import RunFollower, RunView
 
 
 class Host:

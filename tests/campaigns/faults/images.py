@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from drengine import failpoints
+from drengine.common import failpoints
 from drengine.lab.clock import LabHomeClock
 
 if TYPE_CHECKING:

@@ -12,15 +12,15 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.faults.trial import Ended
+from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.journal.verify import verify_run
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunStatus
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
-from drengine.journal.sqlite import SqliteStore
-from drengine.journal.verify import verify_run
 from drengine.lab import commands
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunStatus
 
 ONCE = {"hsm.create": "create-hsm", "hsm.domain.upload": "upload-domain", "hsm.restore": "restore"}
 NEEDED = (*ONCE, "hsm.restore.done", "sql.protector.set", "sql.database.online")

@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from drengine import failpoints
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
+from drengine.common import failpoints
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
 
 KILL, LIST = "kill-after:", "moments="
 _ONLY_READ: Final = frozenset(
@@ -46,7 +46,7 @@ def arm(text: str) -> None:
 def _tell(passed: Callable[[str], Any]) -> None:
     """Report each moment of this process as it passes."""
     from drengine.azure.transport import SharedTransport
-    from drengine.journal.sqlite import SqliteStore
+    from drengine.engine.journal.sqlite import SqliteStore
 
     seen: Counter[str] = Counter()
     sending = ""

@@ -12,18 +12,18 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.faults.stage import Stage
-from drengine.app.decisions.approve import GateAnswer, decide
-from drengine.app.decisions.deliver import submit_delivery
-from drengine.app.decisions.question import StepQuestion
-from drengine.app.decisions.request import write_request
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.home import Home
-from drengine.app.status.view import RunView
 from drengine.ceremony.session.combine import KeySource, combine
-from drengine.errors import DrError
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.run import StepStatus as S
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.run import StepStatus as S
+from drengine.host.home import Home
+from drengine.runs.decisions.approve import GateAnswer, decide
+from drengine.runs.decisions.deliver import submit_delivery
+from drengine.runs.decisions.question import StepQuestion
+from drengine.runs.decisions.request import write_request
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.view import RunView
 
 
 def said_already(store: SqliteStore, run: str, step: str) -> bool:

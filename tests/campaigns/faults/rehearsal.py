@@ -25,16 +25,16 @@ from campaigns.faults.moments import KILL, LIST
 from campaigns.faults.stage import MEMORY, QUICK, Stage, prepare
 from campaigns.faults.trial import Ended, Fault, Trial
 from drengine.engine.core.fold import fold
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.journal.verify import verify_run
+from drengine.engine.state.run import RunStatus
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.verify_folder import verify_folder
-from drengine.journal.sqlite import SqliteStore
-from drengine.journal.verify import verify_run
 from drengine.lab import commands
 from drengine.lab.arm import resource as hsms
 from drengine.lab.blob.content import BLOBS
 from drengine.lab.home import LabHome
 from drengine.lab.store import reading
-from drengine.model.run import RunStatus
 
 COPY = "contoso--hsm-copy"
 MADE = (COPY, "contoso--hsm-practice", "contoso--hsm-practice2")

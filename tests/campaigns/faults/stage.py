@@ -14,14 +14,14 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from drengine.common.ids import RunId, run_id_of
 from drengine.drills.drill import TARGET, DrillDisplay, DrillRequest, _Stage
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS
 from drengine.lab import commands
 from drengine.lab.hsm.domain import EXCHANGE_BITS
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
-from drengine.model.ids import RunId, run_id_of
-from drengine.runbook.plan_file import read_plan
+from drengine.runbook.planning.plan_file import read_plan
 
 AUTH = ("--auth", "environment")
 MEMORY = Path("/dev/shm") if os.access("/dev/shm", os.W_OK) else None

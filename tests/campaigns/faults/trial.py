@@ -17,11 +17,11 @@ from campaigns.faults import children, proxy
 from campaigns.faults.images import Camera, Image
 from campaigns.faults.people import People, said_already
 from campaigns.faults.stage import AUTH, Stage
-from drengine.app.status.view import RunFollower
 from drengine.engine.core.fold import fold
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.run import StepStatus
 from drengine.lab import commands
-from drengine.model.run import StepStatus
+from drengine.runs.status.view import RunFollower
 
 MAX_STARTS = 8
 LONGEST_SECONDS = 120.0

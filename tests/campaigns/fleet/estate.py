@@ -18,10 +18,10 @@ from support.postgres_server import running
 from campaigns.faults.judge import ONCE
 from campaigns.faults.stage import MEMORY
 from campaigns.fleet.stage import Stage, stage
-from drengine.app.status.result import result_from_evidence
-from drengine.app.status.view import read_run
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec
+from drengine.runs.status.result import result_from_evidence
+from drengine.runs.status.view import read_run
 
 BROKERS = {"rabbitmq": RabbitMQ, "redis": Redis}
 SPEED = 20.0

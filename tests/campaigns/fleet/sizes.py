@@ -15,7 +15,7 @@ from support import launcher
 
 from campaigns.fleet.estate import SPEED, Lost, lost
 from campaigns.fleet.stage import Stage
-from drengine.azure.pace import PER_SECOND
+from drengine.azure.rate_limits import PER_SECOND
 from drengine.lab import commands
 from drengine.lab.spec import scaled_estate
 

@@ -17,17 +17,17 @@ import psycopg
 from support import launcher
 from support.brokers import Broker
 
-from drengine.app.home import Home
-from drengine.app.status.view import RunFollower
+from drengine.common.canonical_json import canonical
+from drengine.common.ids import RunId
 from drengine.drills.people import PlayedPeople
-from drengine.journal.postgres import PostgresStore
+from drengine.engine.journal.postgres import PostgresStore
+from drengine.engine.state.records import Head
+from drengine.engine.state.run import RunStatus
+from drengine.host.home import Home
 from drengine.lab import commands
-from drengine.model.canonical import canonical
-from drengine.model.ids import RunId
-from drengine.model.plan import Plan
-from drengine.model.records import Head
-from drengine.model.run import RunStatus
-from drengine.runbook.plan_file import read_plan
+from drengine.runbook.planning.plan_file import read_plan
+from drengine.runbook.types.plan import Plan
+from drengine.runs.status.view import RunFollower
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 RUNBOOK: Final = Path(__file__).with_name("new-hsm.yaml")

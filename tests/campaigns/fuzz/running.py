@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis.errors import HypothesisWarning
 
 from campaigns.fuzz.targets import TARGETS, Target
-from drengine.errors import DrError
+from drengine.common.errors import DrError
 
 SECONDS = 2.0
 """Processor time that one document may take; the largest takes about a tenth of it."""

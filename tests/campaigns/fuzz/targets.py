@@ -23,7 +23,7 @@ from campaigns.ceremony_damage.mutations import NOW, Scene
 from campaigns.fuzz.changes import Draw, change, changed_bytes, changed_json, near, written
 from drengine.actions.lookup.storage import sas_facts, sas_problems
 from drengine.actions.registry import CATALOGUE
-from drengine.azure.answers import MAX_RETRY_AFTER_SECONDS, retry_after_seconds, service_error
+from drengine.azure.responses import MAX_RETRY_AFTER_SECONDS, retry_after_seconds, service_error
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_domain, open_share
 from drengine.ceremony.crypto.sealed_shares import check_contribution, open_sealed_share
@@ -32,16 +32,16 @@ from drengine.ceremony.documents.domain import inspect_restore_blob, parse_secur
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.session.verify import verify_transcript
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import InputFileError
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
 from drengine.engine.core.fold import fold
-from drengine.errors import InputFileError
-from drengine.journal import archive, codec
-from drengine.journal.archive import split_lines
-from drengine.model.canonical import canonical
-from drengine.model.ids import RunId
-from drengine.model.records import FIRST_PREV, Head
-from drengine.model.secret import Secret
-from drengine.runbook.lint import lint
-from drengine.runbook.loader import check, load_runbook
+from drengine.engine.journal import archive, codec
+from drengine.engine.journal.archive import split_lines
+from drengine.engine.state.records import FIRST_PREV, Head
+from drengine.runbook.loading.lint import lint
+from drengine.runbook.loading.loader import check, load_runbook
 
 ROOT = Path(__file__).parents[3]
 _JOURNALS = ROOT / "tests" / "replay" / "0.1.0"

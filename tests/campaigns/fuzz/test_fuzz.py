@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from campaigns.fuzz.changes import STRANGE, change
 from campaigns.fuzz.running import hold
 from campaigns.fuzz.targets import TARGETS, Target
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 
 EXAMPLES = 50
 

@@ -12,10 +12,11 @@ from functools import cache
 from random import Random
 
 from drengine.actions.registry import CATALOGUE
-from drengine.installation import runbook_folder
-from drengine.model.catalogue import COMMAND, READ_COMMAND, ActionSpec, Repeat, RequestKind
-from drengine.model.plan import PlanPart
-from drengine.model.runbook import (
+from drengine.common.installation import runbook_folder
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.catalogue import COMMAND, READ_COMMAND, ActionSpec, Repeat, RequestKind
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import (
     Delivery,
     Foreach,
     Gate,
@@ -25,7 +26,6 @@ from drengine.model.runbook import (
     Step,
     StepKind,
 )
-from drengine.runbook.loader import load_runbook
 
 SHIPPED = sorted(path.stem for path in runbook_folder().glob("*.yaml"))
 FACT = "fact"

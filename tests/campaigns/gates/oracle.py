@@ -18,11 +18,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from campaigns.gates.graphs import SPECS, Graph
-from drengine.model.catalogue import READ_COMMAND, RequestKind
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, StepStatus
-from drengine.model.runbook import Step
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, StepStatus
+from drengine.runbook.types.catalogue import READ_COMMAND, RequestKind
+from drengine.runbook.types.runbook import Step
 
 Place = tuple[str, str]
 """A run and one of its steps."""

@@ -17,8 +17,7 @@ from support.memory_store import MemoryStore
 from campaigns.gates.oracle import Place
 from campaigns.gates.world import World
 from campaigns.simulation.loop import VirtualClock, VirtualLoop
-from drengine.app.status.next_commands import next_commands
-from drengine.app.status.view import RunView
+from drengine.common.canonical_json import canonical
 from drengine.engine.core.signals import (
     IgnoredSignal,
     Judgement,
@@ -27,11 +26,12 @@ from drengine.engine.core.signals import (
     state_after_signal,
 )
 from drengine.engine.run_documents import add_kit_version
-from drengine.model.canonical import canonical
-from drengine.model.records import Signal
-from drengine.model.run import RunState, StepStatus
-from drengine.model.runbook import Runbook
-from drengine.trust.approval import Judged, Terms
+from drengine.engine.state.records import Signal
+from drengine.engine.state.run import RunState, StepStatus
+from drengine.engine.trust.approval import Judged, Terms
+from drengine.runbook.types.runbook import Runbook
+from drengine.runs.status.next_commands import next_commands
+from drengine.runs.status.view import RunView
 
 _VALID_SECONDS = 86_400
 _MOVES = {

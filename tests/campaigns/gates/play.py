@@ -23,17 +23,17 @@ from campaigns.gates.people import People, View
 from campaigns.gates.verifiers import refused_by_drengine, refused_by_script
 from campaigns.gates.world import World
 from campaigns.simulation.loop import VirtualClock, VirtualLoop
-from drengine.engine.create_run import create_run
-from drengine.engine.driver import drive
-from drengine.engine.environment import Environment
-from drengine.errors import DrError, StoreFailed
-from drengine.model.ids import RunId
-from drengine.model.plan import Plan
-from drengine.model.records import Draft, Head, Lease, Record, Signal
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState, StepStatus
-from drengine.model.runbook import RunClass
-from drengine.model.secret import Secret
+from drengine.common.errors import DrError, StoreFailed
+from drengine.common.ids import RunId
+from drengine.common.secret import Secret
+from drengine.driver.create_run import create_run
+from drengine.driver.environment import Environment
+from drengine.driver.loop import drive
+from drengine.engine.state.records import Draft, Head, Lease, Record, Signal
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState, StepStatus
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
 
 SHIPPED_EVERY = 10
 """Every tenth seed plays a shipped runbook, each in turn."""

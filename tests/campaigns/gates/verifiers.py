@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from campaigns.gates.graphs import Graph
+from drengine.common.installation import template_folder
+from drengine.engine.state.records import Record
 from drengine.evidence.bundle.verify_order import ORDER_RECORDS, GateOrder
-from drengine.installation import template_folder
-from drengine.model.records import Record
 
 Journals = Mapping[str, Sequence[Record]]
 

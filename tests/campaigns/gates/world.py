@@ -21,10 +21,15 @@ from drengine.actions.action import (
     Undecidable,
     Verified,
 )
-from drengine.errors import StepFailed, UnknownOutcome
-from drengine.model.catalogue import COMMAND, READ_COMMAND, Repeat
-from drengine.model.cloud import Operation, OperationKind, OperationState, OperationStatus
-from drengine.model.findings import block, ok
+from drengine.common.errors import StepFailed, UnknownOutcome
+from drengine.estate.azure_resources import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
+from drengine.runbook.types.catalogue import COMMAND, READ_COMMAND, Repeat
+from drengine.runbook.types.findings import block, ok
 
 
 @dataclass

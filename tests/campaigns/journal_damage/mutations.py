@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 
 from support.journal_chains import verify_lines
 
-from drengine.errors import JournalDamaged
-from drengine.journal import codec
-from drengine.journal.archive import split_lines
-from drengine.model.canonical import canonical
-from drengine.model.ids import RunId
-from drengine.model.records import FIRST_PREV, Draft, Head, RecordType
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import JournalDamaged
+from drengine.common.ids import RunId
+from drengine.engine.journal import codec
+from drengine.engine.journal.archive import split_lines
+from drengine.engine.state.records import FIRST_PREV, Draft, Head, RecordType
 
 RUN, OTHER = RunId("r-0123456789ab"), RunId("r-ba9876543210")
 _AT_MS = 1_795_341_600_123

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from drengine.errors import StoreFailed
-from drengine.journal import verify
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.ids import RunId
-from drengine.model.records import Draft, Head, Lease, RecordType
+from drengine.common.errors import StoreFailed
+from drengine.common.ids import RunId
+from drengine.engine.journal import verify
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Draft, Head, Lease, RecordType
 
 RUN = RunId("r-0123456789ab")
 LENGTH = 24

@@ -15,17 +15,17 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.large_estate.processes import Process, Usage
-from drengine.app.status.view import RunFollower, RunView
-from drengine.clock import LabClock
+from drengine.common.clock import LabClock
+from drengine.common.ids import RunId, run_id_of
+from drengine.common.times import utc_text
 from drengine.drills.drill import TARGET, databases_of
 from drengine.drills.people import PlayedPeople, create_cast
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.run import RunStatus
+from drengine.engine.state.run import StepStatus as S
 from drengine.lab import commands
 from drengine.lab.spec import scaled_estate
-from drengine.model.ids import RunId, run_id_of
-from drengine.model.run import RunStatus
-from drengine.model.run import StepStatus as S
-from drengine.model.times import utc_text
+from drengine.runs.status.view import RunFollower, RunView
 
 LOST = "sql.database.inaccessible "
 SICK = "sqlmi-001-a"

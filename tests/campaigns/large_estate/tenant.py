@@ -20,13 +20,13 @@ from pathlib import Path
 
 from campaigns.large_estate.__main__ import say
 from campaigns.large_estate.recovery import Recovery, Size, Trouble
-from drengine.clock import LabClock
+from drengine.common.clock import LabClock
+from drengine.common.times import utc_text
 from drengine.drills.drill import databases_of
 from drengine.drills.people import create_cast
 from drengine.drills.processes import raise_on_termination
 from drengine.lab import commands
 from drengine.lab.spec import MAIN, EstateSpec, InstanceSpec, SubscriptionSpec, scaled_estate
-from drengine.model.times import utc_text
 
 SEARCH_SECONDS, PLAN_SECONDS = 300, 60
 LATE = "sqlmi-late"

@@ -13,6 +13,7 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from campaigns.plays.questions import open_settings
+from drengine.common.ids import RunId
 from drengine.drills import drill
 from drengine.drills.people import TimedPeople
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, Scene, Values
@@ -21,7 +22,6 @@ from drengine.lab.hsm import regions
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Store, Tx
-from drengine.model.ids import RunId
 
 KEY: Final = "sqlmi-tde"
 SMALL: Final = EstateSpec(

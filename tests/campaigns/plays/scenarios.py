@@ -8,6 +8,7 @@ from typing import Final
 from support.lab_keys import ask_arm_as, ask_hsm
 
 from campaigns.plays.play import CHECK_SECONDS, KEY, SMALL, Scenario, Stage, Stop, generate_plays
+from drengine.common.secret import USER_DELEGATION
 from drengine.drills.drill import TARGET
 from drengine.drills.situations import CLIENT_ADDRESS, Scene, Values
 from drengine.lab import commands
@@ -15,7 +16,6 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.blob import content
 from drengine.lab.blob import domain as blobs
 from drengine.lab.spec import ConsumerSpec, GroupSpec, InstanceSpec
-from drengine.model.secret import USER_DELEGATION
 
 SOURCE: Final = SMALL.source_hsm
 STANDBY: Final = f"{SOURCE}-standby"

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 from campaigns.estates.play import MINUTE_MS, Approvers, Run, Terminal, input_options
-from drengine.app.status.view import RunFollower
+from drengine.common.ids import RunId, run_id_of
 from drengine.drills.timekeeper import SteppedClock
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.lab import commands, estatefile
-from drengine.model.ids import RunId, run_id_of
+from drengine.runs.status.view import RunFollower
 
 FILES = sorted(Path(__file__).with_name("estates").glob("*.yaml"))
 STORAGE_ACCOUNT = "contoso-files"

@@ -14,24 +14,24 @@ from typing import Any
 from support import kits
 
 from campaigns.recovery_time.consumers import add_consumers, find_unswitchable, read_key_states
-from drengine.app.kit.inventories import put_inventory
-from drengine.app.recover.duration import Conditions, TimeToKey, time_to_key
-from drengine.app.status.auto_heal import estimate_for_plan, heal_lines
-from drengine.app.status.view import RunFollower, RunView
+from drengine.common.ids import run_id_of
+from drengine.common.times import MINUTE_MS, instant_ms, utc_text
 from drengine.drills.drill import TARGET
 from drengine.drills.people import TimedPeople
 from drengine.drills.processes import Engine
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, Scene
 from drengine.drills.timekeeper import SteppedClock, Timekeeper
-from drengine.journal.sqlite import SqliteStore
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Record
+from drengine.kit.inventories import put_inventory
 from drengine.lab import commands
 from drengine.lab.hsm import network, securitydomain
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
 from drengine.lab.store import Store, reading
-from drengine.model.ids import run_id_of
-from drengine.model.records import Record
-from drengine.model.times import MINUTE_MS, instant_ms, utc_text
+from drengine.recover.planner.estimate_duration import Conditions, TimeToKey, time_to_key
+from drengine.runs.status.auto_heal import estimate_for_plan, heal_lines
+from drengine.runs.status.view import RunFollower, RunView
 
 UNDELETE = "mhsm-recover-deleted"
 LAST_STEP = {"sqlmi-repoint-group": "switch-primary", "sqlmi-revalidate-group": "reevaluate"}

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from campaigns.recovery_time.incident import Incident
-from drengine.app.status.planned import runbook_of
-from drengine.model.ids import RunId
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import Step
+from drengine.common.ids import RunId
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.runbook import Step
+from drengine.runs.history.planned_steps import runbook_of
 
 Span = tuple[int, int]
 

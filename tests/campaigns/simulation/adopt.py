@@ -11,8 +11,8 @@ from campaigns.simulation.scene import ABANDONED, ADMIN, IDENTITY, ME, plan
 from campaigns.simulation.verdict import unsafe
 from campaigns.simulation.world import Simulation, Story
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.model.cloud import NewHsm, RoleAssignment
-from drengine.model.run import RunStatus
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import NewHsm, RoleAssignment
 
 POINTS = 200
 

@@ -9,8 +9,8 @@ from functools import cache
 
 from drengine.cli.progress import Lines
 from drengine.cli.streams import Stream
-from drengine.model.records import Record
-from drengine.model.run import RunState
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import RunState
 
 
 @cache

@@ -21,8 +21,10 @@ from campaigns.simulation.trace import QUIET_MS, Changed, Request, Trace, Writte
 from campaigns.simulation.troubles import SILENT_SECONDS, Kind, Lasting, Outage
 from campaigns.simulation.watch import STEP_OF
 from drengine.actions.lookup.target import host_of
-from drengine.errors import AzureError, UnknownOutcome
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, UnknownOutcome
+from drengine.common.ids import RunId
+from drengine.engine.state.records import RecordType
+from drengine.estate.azure_resources import (
     BlobItem,
     DeletedHsm,
     Exchange,
@@ -31,9 +33,7 @@ from drengine.model.cloud import (
     OperationState,
     OperationStatus,
 )
-from drengine.model.ids import RunId
-from drengine.model.key_users import KeyUsers
-from drengine.model.records import RecordType
+from drengine.estate.consumers.key_users import KeyUsers
 
 EPOCH_MS = 1_795_000_000_000
 TAKEN: ContextVar[list[Exchange]] = ContextVar("taken")

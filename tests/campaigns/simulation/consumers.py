@@ -13,8 +13,10 @@ from campaigns.simulation.scene import plan, planned_consumers, source_keys, sou
 from campaigns.simulation.sql import key_row
 from campaigns.simulation.trace import Request
 from campaigns.simulation.world import Simulation, Story
-from drengine.errors import AzureError
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError
+from drengine.common.ids import child_id
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import (
     Consumer,
     Database,
     InstanceKey,
@@ -23,9 +25,7 @@ from drengine.model.cloud import (
     OperationKind,
     Protector,
 )
-from drengine.model.ids import child_id
-from drengine.model.key_users import KeyUsers
-from drengine.model.run import RunStatus
+from drengine.estate.consumers.key_users import KeyUsers
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

@@ -10,8 +10,8 @@ from campaigns.simulation.hsms import SimHsm
 from campaigns.simulation.repeats import doubled, unlooked
 from campaigns.simulation.scene import IDENTITY, plan, source_keys, source_roles
 from campaigns.simulation.world import Simulation, Story
-from drengine.model.cloud import NewHsm
-from drengine.model.run import RunStatus
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import NewHsm
 
 POINTS = 300
 

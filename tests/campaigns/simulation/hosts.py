@@ -17,16 +17,16 @@ from campaigns.simulation.people import Home, judging, shows
 from campaigns.simulation.scene import planned_runbook
 from campaigns.simulation.trace import Trace
 from campaigns.simulation.watch import Watch
-from drengine import clock
 from drengine.actions.registry import REGISTRY
-from drengine.engine.environment import Environment, Turn
-from drengine.errors import NotCopied
-from drengine.model.cloud import Exchange
-from drengine.model.plan import Plan
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
-from drengine.model.run import RunState
-from drengine.model.secret import Secret
+from drengine.common import clock
+from drengine.common.errors import NotCopied
+from drengine.common.secret import Secret
+from drengine.driver.environment import Environment, Turn
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import RunState
+from drengine.estate.azure_resources import Exchange
+from drengine.runbook.types.plan import Plan
 
 SELDOM_MS = 600_000
 IDLE_MS = 0

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any
 from campaigns.simulation.fate import CURRENT
 from campaigns.simulation.trace import Request
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import Listing
+from drengine.common.times import utc_text
+from drengine.estate.azure_resources import (
     BlobItem,
     DeletedHsm,
     HsmResource,
@@ -28,10 +30,8 @@ from drengine.model.cloud import (
     TransferKey,
     find_named,
 )
-from drengine.model.gather import Listing
-from drengine.model.hsm_roles import find_key_operations
-from drengine.model.standby import REFRESHED_TAG, STATE_TAG
-from drengine.model.times import utc_text
+from drengine.estate.hsm.roles import find_key_operations
+from drengine.estate.hsm.standby import REFRESHED_TAG, STATE_TAG
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

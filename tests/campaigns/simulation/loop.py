@@ -36,7 +36,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class VirtualClock:
-    """`drengine.clock.Clock` over the running virtual loop."""
+    """`drengine.common.clock.Clock` over the running virtual loop."""
 
     def __init__(self, epoch_ms: int, loop: VirtualLoop) -> None:
         self._epoch_ms = epoch_ms

@@ -16,8 +16,8 @@ from campaigns.simulation.cloud import SimCloud
 from campaigns.simulation.fate import CURRENT, Fate
 from campaigns.simulation.people import APPROVER, FIRST, Home, shows
 from campaigns.simulation.trace import Asked
-from drengine.model.ids import RunId
-from drengine.model.run import RunState, StepState, StepStatus
+from drengine.common.ids import RunId
+from drengine.engine.state.run import RunState, StepState, StepStatus
 
 HARMLESS = ("check-restore", "network", "prove-roles")
 """Steps that people leave out before they begin."""

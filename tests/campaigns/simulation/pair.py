@@ -15,9 +15,9 @@ from campaigns.simulation.sql import (
 )
 from campaigns.simulation.trace import Request
 from drengine.actions.lookup.target import instance_key_name
-from drengine.errors import AzureError
-from drengine.model.cloud import KeyVersion, Operation, OperationKind, Vault
-from drengine.model.ids import RunId
+from drengine.common.errors import AzureError
+from drengine.common.ids import RunId
+from drengine.estate.azure_resources import KeyVersion, Operation, OperationKind, Vault
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

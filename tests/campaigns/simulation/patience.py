@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from campaigns.simulation.trace import Request, Trace, Written
 from campaigns.simulation.watch import Place
 from drengine.engine.core.commands import StopReason
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 if TYPE_CHECKING:
     from campaigns.simulation.world import Story

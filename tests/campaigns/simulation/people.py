@@ -11,11 +11,11 @@ from campaigns.simulation.cloud import EPOCH_MS, SimCloud
 from campaigns.simulation.fate import Fate
 from campaigns.simulation.retiring import LOGS
 from campaigns.simulation.scene import restore_blob
+from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold
-from drengine.model.ids import RunId
-from drengine.model.records import Signal
-from drengine.model.run import RunState, RunStatus, StepState, StepStatus
-from drengine.trust.approval import ApprovalStatement, Judged, Terms
+from drengine.engine.state.records import Signal
+from drengine.engine.state.run import RunState, RunStatus, StepState, StepStatus
+from drengine.engine.trust.approval import ApprovalStatement, Judged, Terms
 
 APPROVER, OTHER = "approver:sim", "approver:two"
 FIRST, SECOND = "operator:one", "operator:two"

@@ -8,7 +8,7 @@ from campaigns.simulation.fate import Fate
 from campaigns.simulation.hsms import SimHsm
 from campaigns.simulation.scene import plan, source_keys, source_roles
 from campaigns.simulation.world import Simulation, Story
-from drengine.model.cloud import NewHsm
+from drengine.estate.azure_resources import NewHsm
 
 POINTS = 420
 

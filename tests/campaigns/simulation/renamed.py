@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from drengine.model.known_inputs import KNOWN_INPUTS
+from drengine.runbook.types.known_inputs import KNOWN_INPUTS
 
 RUNBOOKS = Path(__file__).resolve().parents[3] / "runbooks"
 

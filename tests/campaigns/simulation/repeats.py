@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 from campaigns.simulation.trace import QUIET_MS, Request, Trace, Written
 from campaigns.simulation.watch import ONCE
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 SHOWN_MS = 20_000
 """An effect that could be seen for so long would have been seen by a look before the send."""

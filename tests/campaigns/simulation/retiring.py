@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 from campaigns.simulation.hsms import SUFFIX
 from campaigns.simulation.sql import LINK_MS, SWITCH_MS, SimSql, groups_of, instance_id, key_row
 from campaigns.simulation.trace import Request
-from drengine.errors import AzureError
-from drengine.model.cloud import InstanceKey, Operation, OperationKind
-from drengine.model.ids import RunId, child_id
-from drengine.model.times import utc_text
+from drengine.common.errors import AzureError
+from drengine.common.ids import RunId, child_id
+from drengine.common.times import utc_text
+from drengine.estate.azure_resources import InstanceKey, Operation, OperationKind
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

@@ -11,7 +11,7 @@ from campaigns.simulation.repeats import doubled, unlooked
 from campaigns.simulation.scene import plan
 from campaigns.simulation.world import Simulation, Story
 from drengine.actions.lookup.target import instance_key_name
-from drengine.model.run import RunStatus
+from drengine.engine.state.run import RunStatus
 
 POINTS = 250
 

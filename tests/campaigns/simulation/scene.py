@@ -15,14 +15,14 @@ from campaigns.simulation.retiring import planned_retirement
 from campaigns.simulation.sql import lost_region, planned_groups
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import CATALOGUE
-from drengine.app.library import Library
-from drengine.model.canonical import digest, sha256_hex
-from drengine.model.cloud import Consumer, DeletedHsm, KeyVersion, RoleAssignment
-from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
-from drengine.model.plan import CloudIdentity, Plan
-from drengine.model.runbook import Runbook, RunClass
-from drengine.runbook.loader import load_runbook
-from drengine.runbook.planner import make_plan
+from drengine.common.canonical_json import digest, sha256_hex
+from drengine.estate.azure_resources import Consumer, DeletedHsm, KeyVersion, RoleAssignment
+from drengine.estate.consumers.kinds import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
+from drengine.host.runbooks.library import Library
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.planning.planner import make_plan
+from drengine.runbook.types.plan import CloudIdentity, Plan
+from drengine.runbook.types.runbook import Runbook, RunClass
 
 ME = "00000000-0000-4000-8000-00000000000a"
 WHERE = CloudIdentity("AzureCloud", "t", "s", ME, SUFFIX, "core.windows.net", lab=True)

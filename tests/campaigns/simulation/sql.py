@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any
 from campaigns.simulation.hsms import NEVER_MS, SUFFIX
 from campaigns.simulation.trace import Request
 from drengine.actions.lookup.target import host_of, instance_key_name, kid_on
-from drengine.errors import AzureError
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError
+from drengine.common.ids import RunId, child_id
+from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
@@ -25,8 +26,7 @@ from drengine.model.cloud import (
     OperationKind,
     Protector,
 )
-from drengine.model.ids import RunId, child_id
-from drengine.model.key_validation import KeyValidation
+from drengine.estate.consumers.key_validation import KeyValidation
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

@@ -13,10 +13,10 @@ from campaigns.simulation.scene import plan, source_keys, source_roles
 from campaigns.simulation.sql import SimSql
 from campaigns.simulation.world import Simulation, Story
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.model.cloud import NewHsm
-from drengine.model.ids import RunId, child_id
-from drengine.model.run import WORK_LEFT, RunStatus
-from drengine.model.standby import REFRESHED_TAG, STATE_TAG, Standby
+from drengine.common.ids import RunId, child_id
+from drengine.engine.state.run import WORK_LEFT, RunStatus
+from drengine.estate.azure_resources import NewHsm
+from drengine.estate.hsm.standby import REFRESHED_TAG, STATE_TAG, Standby
 
 POINTS = 250
 BUILD_POINTS = 420

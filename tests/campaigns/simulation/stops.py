@@ -18,8 +18,8 @@ from typing import Any
 from campaigns.simulation.renamed import shipped
 from campaigns.simulation.scene import runbook_of
 from campaigns.simulation.trace import Asked, Changed, Request, Trace, Written
-from drengine.model.ids import RunId
-from drengine.model.records import RecordType as R
+from drengine.common.ids import RunId
+from drengine.engine.state.records import RecordType as R
 
 LOOKED_MS = 30_000
 """So long after a fact's change, or an expiry, what was looked at before may still be sent."""

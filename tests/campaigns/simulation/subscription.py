@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from campaigns.simulation.scene import WHERE
-from drengine.model.cloud import HsmOffer, ManagedIdentity, Permission, ResourceGroup
-from drengine.model.gather import Listing
+from drengine.common.gather import Listing
+from drengine.estate.azure_resources import HsmOffer, ManagedIdentity, Permission, ResourceGroup
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

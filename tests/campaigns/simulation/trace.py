@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from drengine.actions.registry import CATALOGUE
-from drengine.model.ids import RunId
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
+from drengine.common.ids import RunId
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
 
 ACTION_OF = {
     "create": "hsm.create",

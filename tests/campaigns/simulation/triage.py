@@ -12,9 +12,9 @@ from campaigns.simulation.scene import plan, source_keys, source_roles
 from campaigns.simulation.sql import REEVALUATE_MS, SimSql
 from campaigns.simulation.trace import Request
 from campaigns.simulation.world import Simulation, Story
-from drengine.model.cloud import NewHsm, Operation, OperationKind
-from drengine.model.ids import RunId, child_id
-from drengine.model.run import RunStatus
+from drengine.common.ids import RunId, child_id
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import NewHsm, Operation, OperationKind
 
 POINTS = 150
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from drengine.errors import AzureError, Throttled
+from drengine.common.errors import AzureError, Throttled
 
 MINUTE_MS = 60_000
 SILENT_SECONDS = 30.0

@@ -11,8 +11,8 @@ from campaigns.simulation.hsms import NEVER_MS, SimHsm
 from campaigns.simulation.repeats import doubled, unlooked
 from campaigns.simulation.scene import deleted_source, plan, source_keys, source_roles
 from campaigns.simulation.world import Simulation, Story
-from drengine.model.cloud import NewHsm
-from drengine.model.run import RunStatus
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import NewHsm
 
 POINTS = 150
 

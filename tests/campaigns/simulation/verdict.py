@@ -21,11 +21,11 @@ from campaigns.simulation.stops import Stops
 from campaigns.simulation.trace import Written
 from campaigns.simulation.watch import ONCE, STEP_OF
 from campaigns.simulation.world import ENDS, Story
+from drengine.common.errors import JournalDamaged
 from drengine.engine.core.fold import fold
-from drengine.errors import JournalDamaged
+from drengine.engine.state.records import RecordType
+from drengine.engine.state.run import RunStatus, StepState, StepStatus, UndoStatus
 from drengine.evidence.facts.collect import collect
-from drengine.model.records import RecordType
-from drengine.model.run import RunStatus, StepState, StepStatus, UndoStatus
 
 REPORTED_EVERY = 25
 """One seed in so many has its evidence collected and compared with its journal."""

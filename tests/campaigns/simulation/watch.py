@@ -15,8 +15,8 @@ from typing import Any
 
 from campaigns.simulation.fate import CURRENT
 from campaigns.simulation.trace import Request
-from drengine.model.records import Record
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
 
 STEP_OF = {
     "create": "create-hsm",

@@ -26,14 +26,14 @@ from campaigns.simulation.scene import (
 )
 from campaigns.simulation.trace import Trace
 from campaigns.simulation.watch import Watch
+from drengine.common.errors import DrError, Fenced, HandedOver, Locked, NotCopied
+from drengine.driver.create_run import create_run
+from drengine.driver.loop import DriverOutcome, drive
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.fold import fold
-from drengine.engine.create_run import create_run
-from drengine.engine.driver import DriverOutcome, drive
-from drengine.errors import DrError, Fenced, HandedOver, Locked, NotCopied
-from drengine.model.cloud import BlobItem
-from drengine.model.plan import Plan
-from drengine.model.run import RunState, StepStatus
+from drengine.engine.state.run import RunState, StepStatus
+from drengine.estate.azure_resources import BlobItem
+from drengine.runbook.types.plan import Plan
 
 MAX_ROUNDS = 60
 ENDS = (StopReason.DONE, StopReason.ROLLED_BACK, StopReason.CANCELLED)

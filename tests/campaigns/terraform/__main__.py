@@ -11,7 +11,7 @@ from typing import Any
 
 from campaigns.terraform import follow, story
 from campaigns.terraform.place import Failed, Place
-from drengine.actions.estate.code_changes import LOCAL_ROLE, PROTECTOR
+from drengine.actions.follow_up.code_changes import LOCAL_ROLE, PROTECTOR
 from drengine.drills.processes import raise_on_termination
 from drengine.lab import commands
 

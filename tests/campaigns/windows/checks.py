@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 from campaigns.windows.wine import DRENGINE, OPENSSL_FOLDER, PYTHON
-from drengine.trust.signatures import cms_sign
+from drengine.engine.trust.signatures import cms_sign
 
 USAGE, NOT_VERIFIED = 2, 9
 MISSING = ("memory not locked", "page file unknown", "debuggers not", "crash dumps not", "Windows")
@@ -69,8 +69,8 @@ def checks_certificates(night):
     subprocess.run([*line, "-keyout", key, "-out", certificate], capture_output=True, check=True)
     signature = cms_sign(certificate, str(key), b"yes")
     program = (
-        "from drengine import system; system.prepare_process();"
-        "from drengine.trust.signatures import cms_verifies;"
+        "from drengine.common import system; system.prepare_process();"
+        "from drengine.engine.trust.signatures import cms_verifies;"
         f"assert cms_verifies({certificate.read_text()!r}, {signature!r}, b'yes')"
     )
     python = DRENGINE.replace("drengine.exe", "python.exe")

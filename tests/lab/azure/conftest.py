@@ -10,8 +10,8 @@ import pytest
 
 from drengine.azure.auth import AzureSession, open_session
 from drengine.azure.cloud import AzureCloud
+from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
 from drengine.lab import commands
-from drengine.model.cloud import Operation, OperationState, OperationStatus
 
 
 @pytest.fixture

@@ -17,16 +17,16 @@ from drengine.azure.cloud import AzureCloud
 from drengine.azure.hsm_client import from_base64url
 from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.session.combine import KeySource, combine
-from drengine.errors import AzureError
-from drengine.lab import commands
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError
+from drengine.common.secret import Secret
+from drengine.estate.azure_resources import (
     NewHsm,
     OperationState,
     RoleAssignment,
     StorageTarget,
     find_named,
 )
-from drengine.model.secret import Secret
+from drengine.lab import commands
 
 NOW_MS = 1_800_000_000_000
 

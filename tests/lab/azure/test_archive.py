@@ -19,11 +19,11 @@ from support.memory_store import MemoryStore
 
 from drengine.azure.archive import BlobArchive, Retention
 from drengine.cli.main import run
-from drengine.errors import NotAuthorized
+from drengine.common.errors import NotAuthorized
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.bundle.layout import ATTESTATION, MANIFEST, PAE, SIGNATURE
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.lab import commands
-from drengine.model.records import RecordType as R
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ import pytest
 
 from drengine.actions.key_use.key_users import find_users
 from drengine.azure.cloud import AzureCloud
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
 from drengine.lab import commands
 from drengine.lab.spec import ConsumerSpec, EstateSpec, InstanceSpec
-from drengine.model.consumers import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT
-from drengine.model.key_users import KeyUsers
 
 HOST, NEW = "contoso--hsm.managedhsm.azure.net", "contoso--hsm-dr.managedhsm.azure.net"
 ESTATE = EstateSpec(

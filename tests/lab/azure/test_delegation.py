@@ -10,12 +10,12 @@ from drengine.actions.lookup.storage import BACKUP_RIGHTS, LIST_RIGHT, RESTORE_R
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
 from drengine.azure.storage import LASTS_MS, RENEWED_MS
-from drengine.errors import NotAuthorized
+from drengine.common.errors import NotAuthorized
+from drengine.estate.azure_resources import OperationState, StorageTarget
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome
 from drengine.lab.store import Store
-from drengine.model.cloud import OperationState, StorageTarget
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.azure.cloud import AzureCloud
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 
 
 @pytest.mark.parametrize("data_loss", [False, True])

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from drengine.azure.cloud import AzureCloud
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.lab import commands
-from drengine.model.cloud import RoleAssignment
 
 URI = "https://contoso--hsm.managedhsm.azure.net/"
 OFFICER = "515eb02d-2335-4d2d-92f2-b1cbdf9c3778"

@@ -18,7 +18,7 @@ SCRIPT = """
 import asyncio, json, sys
 from drengine.azure.auth import session_of
 from drengine.azure.cloud import AzureCloud
-from drengine.errors import DrError
+from drengine.common.errors import DrError
 
 async def main():
     async with AzureCloud(await session_of(sys.argv[1], True)) as cloud:

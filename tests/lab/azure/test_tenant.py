@@ -10,6 +10,7 @@ import pytest
 from drengine.actions.inventory.take_inventory import take_inventory
 from drengine.actions.key_use.key_users import find_users
 from drengine.azure.cloud import AzureCloud
+from drengine.common.shell import command
 from drengine.lab import commands
 from drengine.lab.spec import (
     ConsumerSpec,
@@ -19,7 +20,6 @@ from drengine.lab.spec import (
     KeySpec,
     SubscriptionSpec,
 )
-from drengine.shell import command
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from azure.core.rest import HttpRequest
 
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 from drengine.lab.hsm.jose import b64, seal_direct
 from drengine.lab.hsm.keysapi import BACKUP_KID
 from drengine.lab.spec import EstateSpec, KeySpec, VaultSpec

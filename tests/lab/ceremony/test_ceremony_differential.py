@@ -31,7 +31,7 @@ from drengine.ceremony.workers.contribute import ContributeOrder
 from drengine.ceremony.workers.contribute import perform as contribute
 from drengine.ceremony.workers.hardening import Hardening
 from drengine.ceremony.workers.messages import CombineRequest, KeySource
-from drengine.keyfiles import private_keys as private_key_formats
+from drengine.common.keyfiles import private_keys as private_key_formats
 from drengine.lab import commands
 
 pytestmark = pytest.mark.tools

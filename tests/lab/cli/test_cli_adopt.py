@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from support.lab_approvals import COMMANDER, OFFICER, approve, hold_ceremony
 
+from drengine.common.ids import run_id_of
 from drengine.lab import commands
-from drengine.model.ids import run_id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

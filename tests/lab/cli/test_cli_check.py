@@ -11,12 +11,12 @@ from support import launcher
 from support.checked_estate import checked_estate
 from support.operator_site import WAITS, Site
 
-from drengine.app.kit.inventories import inventory_files, newest_inventory
-from drengine.app.recover.safeguards import other_machine_warnings
+from drengine.common.ids import run_id_of
 from drengine.drills.processes import Engine
+from drengine.kit.inventories import inventory_files, newest_inventory
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec
-from drengine.model.ids import run_id_of
+from drengine.recover.planner.safeguards import other_machine_warnings
 
 pytestmark = pytest.mark.slow
 HSM = "contoso--hsm"

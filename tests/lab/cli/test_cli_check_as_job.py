@@ -9,7 +9,7 @@ from support.checked_estate import checked_estate
 from support.daily_job import as_job, check_tomorrow, printed_roles
 from support.lifecycle import expiring_blobs
 
-from drengine.app.kit.inventories import newest_inventory
+from drengine.kit.inventories import newest_inventory
 from drengine.lab import commands, estatefile
 
 pytestmark = pytest.mark.slow

@@ -26,12 +26,12 @@ from support.daily_job import (
     put_local_role,
 )
 
+from drengine.common.ids import run_id_of
+from drengine.estate.differences.records import Kind
+from drengine.estate.hsm.roles import ADMINISTRATOR, CRYPTO_OFFICER, DAILY_JOB
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.spec import ConsumerSpec, EstateSpec, InstanceSpec, KeySpec
-from drengine.model.differences.records import Kind
-from drengine.model.hsm_roles import ADMINISTRATOR, CRYPTO_OFFICER, DAILY_JOB
-from drengine.model.ids import run_id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 

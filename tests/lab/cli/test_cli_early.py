@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from support import launcher
 
+from drengine.common.ids import run_id_of
 from drengine.lab import commands
-from drengine.model.ids import run_id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

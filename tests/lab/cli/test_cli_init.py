@@ -15,15 +15,15 @@ from click.testing import CliRunner
 from support.key_derivations import record_derivations
 from support.lifecycle import expiring_blobs
 
-from drengine.app.home import Home
-from drengine.app.kit.config_file import load_config
-from drengine.app.kit.remote import remote_storage
-from drengine.app.sign_in import SignIn
 from drengine.cli.kit.init import init_command
 from drengine.cli.kit.join import join_command
 from drengine.cli.kit.people import people_command
-from drengine.errors import GuardError, InputError, KitRefused, KitUnavailable, UsageError
-from drengine.installation import runbook_folder
+from drengine.common.errors import GuardError, InputError, KitRefused, KitUnavailable, UsageError
+from drengine.common.installation import runbook_folder
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.config_file import load_config
+from drengine.kit.remote import remote_storage
 from drengine.lab import commands, estatefile
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
@@ -174,7 +174,7 @@ def test_edits_are_signed_on_request_and_an_empty_machine_gets_them_without_azur
 def test_the_same_command_completes_one_that_died_right_after_writing_the_version(monkeypatch):
     for kit, more in (("kit", FIRST), ("new", ("--new-kit", "--yes", *SIGN))):
         with monkeypatch.context() as patch:
-            patch.setattr("drengine.app.kit.publish.Kit", lambda *_: 1 / 0)
+            patch.setattr("drengine.kit.publish.Kit", lambda *_: 1 / 0)
             with pytest.raises(ZeroDivisionError):
                 run("init", "--kit", kit, "--store-domain", *more)
         done = run("init", "--kit", kit, "--store-domain", *more)
@@ -215,7 +215,7 @@ def test_the_container_to_which_a_recovery_moved_the_backups_is_signed(monkeypat
     run("init", "--kit", "kit", *FIRST)
     moved = {"container_url": f"{ACCOUNT}/hsm-backups"}
     monkeypatch.setattr(
-        "drengine.app.init.draft.production_hsm_and_storage",
+        "drengine.protect.init.draft.production_hsm_and_storage",
         lambda _: SimpleNamespace(storage=moved),
     )
     assert run("init", "--yes", *SIGN)["config"].items() >= moved.items()

@@ -9,8 +9,8 @@ import pytest
 from support.lab_approvals import COMMANDER, OFFICER, approve, hold_ceremony
 from support.terminal import typed
 
+from drengine.common.ids import run_id_of
 from drengine.lab import commands
-from drengine.model.ids import run_id_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 

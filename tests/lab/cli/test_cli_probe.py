@@ -12,7 +12,7 @@ from support.daily_job import HSM, as_job, printed_roles
 from support.kits import signer
 from support.webhook import SECRET, Hook
 
-from drengine.app.kit.inventories import put_inventory
+from drengine.kit.inventories import put_inventory
 from drengine.lab import commands
 
 KEYS = f"https://{HSM}.managedhsm.azure.net/keys"
@@ -21,7 +21,7 @@ KEYS = f"https://{HSM}.managedhsm.azure.net/keys"
 def test_a_routine_probe_loads_neither_the_kit_nor_the_engine():
     code = "import sys, drengine.cli.check.check, drengine.cli.check.probe; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    heavy = ("drengine.app.kit.kit", "drengine.engine", "drengine.journal", "pydantic", "yaml")
+    heavy = ("drengine.kit.kit", "drengine.engine", "drengine.engine.journal", "pydantic", "yaml")
     assert set(heavy).isdisjoint(done.stdout.split())
 
 

@@ -13,8 +13,8 @@ import pytest
 from support.ceremony_people import AtTerminal
 from support.without_kit import GATE, Recover, usual_answers
 
+from drengine.common.times import utc_seconds
 from drengine.lab import commands
-from drengine.model.times import utc_seconds
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -14,15 +14,15 @@ from support import kits, launcher
 from support.landing_zone import keep_only_instances
 from support.operator_site import Site
 
-from drengine.app.home import Home
-from drengine.app.kit.inventories import put_inventory
+from drengine.common.ids import run_id_of
+from drengine.common.times import utc_text
 from drengine.drills.processes import Engine
-from drengine.kit.config import Config
+from drengine.engine.trust.keys import save_key
+from drengine.estate.signed_estate import entries_to_sign, firewall_in, role_assignments_in
+from drengine.host.home import Home
+from drengine.kit.format.config import Config
+from drengine.kit.inventories import put_inventory
 from drengine.lab import commands, estatefile
-from drengine.model.ids import run_id_of
-from drengine.model.known import entries_to_sign, firewall_in, role_assignments_in
-from drengine.model.times import utc_text
-from drengine.trust.keys import save_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 

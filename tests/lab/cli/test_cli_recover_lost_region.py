@@ -13,12 +13,12 @@ import pytest
 from support import kits
 from support.operator_site import Site
 
-from drengine.app.kit.inventories import put_inventory
 from drengine.drills.processes import Engine
-from drengine.kit.config import Config
+from drengine.engine.trust.keys import save_key
+from drengine.estate.signed_estate import entries_to_sign
+from drengine.kit.format.config import Config
+from drengine.kit.inventories import put_inventory
 from drengine.lab import commands
-from drengine.model.known import entries_to_sign
-from drengine.trust.keys import save_key
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from support import launcher
 
-from drengine.app.home import Home
-from drengine.app.status.view import read_run
+from drengine.common.times import instant_ms
+from drengine.host.home import Home
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec, KeySpec
-from drengine.model.times import instant_ms
+from drengine.runs.status.view import read_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 

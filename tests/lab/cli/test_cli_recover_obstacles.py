@@ -11,7 +11,7 @@ import pytest
 from support import launcher
 from support.without_kit import Recover, usual_answers
 
-from drengine.errors import InputError
+from drengine.common.errors import InputError
 from drengine.lab import commands
 from drengine.lab.hsm.roles import SERVICE_ENCRYPTION_USER
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec, RoleSpec

@@ -15,17 +15,17 @@ from pathlib import Path
 import pytest
 from support import kits, launcher
 
-from drengine.app.kit.identity import identity_with_key, save_identity
-from drengine.app.kit.inventories import put_inventory
-from drengine.app.kit.open_work import OpenWork, open_switches
-from drengine.app.kit.results import production_hsm_name
-from drengine.app.status.view import read_run
-from drengine.kit.config import Config
+from drengine.engine.state.run import RunStatus
+from drengine.engine.trust.keys import save_key
+from drengine.estate.signed_estate import entries_to_sign
+from drengine.kit.format.config import Config
+from drengine.kit.identity import identity_with_key, save_identity
+from drengine.kit.inventories import put_inventory
+from drengine.kit.open_work import OpenWork, open_switches
+from drengine.kit.results import production_hsm_name
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec, SubscriptionSpec
-from drengine.model.known import entries_to_sign
-from drengine.model.run import RunStatus
-from drengine.trust.keys import save_key
+from drengine.runs.status.view import read_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 
@@ -168,7 +168,7 @@ def test_a_takeover_survives_kills_and_lost_machines_and_a_second_loss_is_a_new_
     (run,) = (view.root_run for view in night.views("first"))
     sealing = "evidence.bundle.seal.write_files"
     assert night.recover("second", {"type its id": run}, kill_at=sealing)[0] == KILLED
-    creating = "app.runs.create.create_run"
+    creating = "runs.drive.create.create_run"
     assert night.recover("third", {"Continue here?": "y"}, kill_at=creating)[0] == KILLED
     code, said = night.recover("third", {})
     assert (code, said.count("Your passphrase")) == (0, 1)

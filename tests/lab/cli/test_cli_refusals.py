@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.model.canonical import digest
+from drengine.common.canonical_json import digest
 
 
 @pytest.fixture(autouse=True)

@@ -14,25 +14,25 @@ from support import launcher
 from support.kits import Site, first_content
 from support.webhook import SECRET, Hook
 
-from drengine.app.home import Home
-from drengine.app.init.roles import job_role
-from drengine.app.kit.identity import (
+from drengine.ceremony.documents.domain import describe_domain
+from drengine.common.secret import Secret
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.host.home import Home
+from drengine.kit.format.config import Config
+from drengine.kit.format.members import JoinRequest, admit, change_roles
+from drengine.kit.identity import (
     create_job_key,
     create_own_key,
     default_key_file,
     identity_with_key,
     save_identity,
 )
-from drengine.app.kit.inventories import newest_inventory
-from drengine.app.recover.coverage import with_recorded_roles
-from drengine.app.schedule.estate import READING_ROLES, REFRESH_ROLES
-from drengine.ceremony.documents.domain import describe_domain
-from drengine.kit.config import Config
-from drengine.kit.people import JoinRequest, admit, change_roles
+from drengine.kit.inventories import newest_inventory
 from drengine.lab import commands
 from drengine.lab.hsm.roles import ADMINISTRATOR, DEFINITION_PREFIX
-from drengine.model.key_users import KeyUsers
-from drengine.model.secret import Secret
+from drengine.protect.init.roles import job_role
+from drengine.protect.schedule.job_access import READING_ROLES, REFRESH_ROLES
+from drengine.recover.planner.key_coverage import with_recorded_roles
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.tools("flock")]
 SOURCE, STANDBY, PASSPHRASE = "contoso--hsm", "contoso--hsm-standby", "correct horse battery"

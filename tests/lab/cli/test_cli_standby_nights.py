@@ -23,11 +23,11 @@ from typing import Any
 import pytest
 from support import launcher
 
+from drengine.common.installation import manual_pages
+from drengine.common.times import utc_seconds
 from drengine.drills.processes import Engine
-from drengine.installation import manual_pages
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
-from drengine.model.times import utc_seconds
 
 DAY = 86_400
 SOURCE, STANDBY = "contoso--hsm", "contoso--hsm-standby"

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
+from drengine.common.ids import RunId
 from drengine.lab import commands
-from drengine.model.ids import RunId
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 

@@ -19,7 +19,7 @@ from drengine.lab import commands
 pytestmark = pytest.mark.slow
 
 PATIENT = (  # a busy machine may need more than the few seconds that a command gives a collector
-    "from drengine.app.telemetry import export; export._LAST_SECONDS = 60;"
+    "from drengine.runs.telemetry import export; export._LAST_SECONDS = 60;"
     "from drengine.cli.main import main; main()"
 )
 

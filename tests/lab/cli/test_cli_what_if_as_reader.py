@@ -8,8 +8,8 @@ import pytest
 from campaigns.failed_reads.stage import open_stage
 
 from drengine.cli.recover.what_if import show_forecast
+from drengine.estate.recovery.loss_forecast import Forecast
 from drengine.lab import commands
-from drengine.model.forecast import Forecast
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
 

@@ -14,9 +14,9 @@ import pytest
 from support import launcher
 from support.fake_reads import context, ours
 
-from drengine.actions.estate.put_back import KINDS
+from drengine.actions.follow_up.restore_resources import KINDS
+from drengine.estate.recovery.missing_resources import Next
 from drengine.lab import commands
-from drengine.model.resources import Next
 
 HSM = "contoso--hsm"
 ZONE = "privatelink.managedhsm.azure.net"

@@ -29,7 +29,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from support.recordings import KEY_VAULT_RECORDINGS, SQL_RECORDINGS, VECTORS, needs_recordings
 
-from drengine.azure.clean_answer import ResponseCleaner
+from drengine.azure.anonymize_response import ResponseCleaner
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_domain, open_share
 from drengine.ceremony.documents.domain import parse_security_domain

@@ -23,7 +23,12 @@ import jinja2
 import jinja2.defaults
 
 ROOT, ROUNDS = Path(sys.argv[1]).resolve(), int(sys.argv[2])
-_ENCRYPTION = ("keyfiles/encryption", "private_key_encryption", "lockedkeys")
+_ENCRYPTION = (
+    "common/keyfiles/encryption",
+    "keyfiles/encryption",
+    "private_key_encryption",
+    "lockedkeys",
+)
 """The names that the module with the rounds has had."""
 sys.path.insert(0, str(Path(__file__).parent))
 shapes = importlib.import_module("shapes")

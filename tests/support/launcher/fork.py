@@ -24,7 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from drengine import failpoints
+from drengine.common import failpoints
 from support.launcher import GUARD, LEAK_LOG, client, shortcuts
 
 _PR_SET_PDEATHSIG = 1
@@ -182,5 +182,5 @@ def _call(request: dict[str, Any]) -> int:
 def _renew_process_values() -> None:
     """Set again what drengine's modules determine for a process while they are imported."""
     failpoints.arm(os.environ.get(failpoints.VARIABLE, ""))
-    if "drengine.app.runs.holds" in sys.modules:
-        sys.modules["drengine.app.runs.holds"]._NEW_HOME = secrets.token_hex(8)
+    if "drengine.runs.drive.fleet_holds" in sys.modules:
+        sys.modules["drengine.runs.drive.fleet_holds"]._NEW_HOME = secrets.token_hex(8)

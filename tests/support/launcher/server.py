@@ -20,7 +20,7 @@ from pathlib import Path
 from jinja2 import TemplateError
 
 import drengine
-from drengine import installation
+from drengine.common import installation
 from support.launcher import client, fork, shortcuts
 
 # Not azure.cli.core, which reads AZURE_CONFIG_DIR while it is imported; only what it uses.
@@ -45,7 +45,7 @@ def import_product() -> None:
         if not name.endswith("__main__"):
             with suppress(ImportError, OSError):  # an extra, or its system library, is missing
                 importlib.import_module(name)
-    sys.modules["drengine.app.library"].roles_of_gates()  # loads every shipped runbook
+    sys.modules["drengine.host.runbooks.library"].roles_of_gates()  # loads every shipped runbook
     for is_html in (True, False):
         templates = sys.modules["drengine.evidence.report.render"]._environment(is_html=is_html)
         for name in templates.list_templates(extensions=["j2"]):

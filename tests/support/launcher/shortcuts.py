@@ -14,9 +14,9 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from drengine import installation, shell
 from drengine.ceremony.workers import spawn
-from drengine.keyfiles import encryption
+from drengine.common import installation, shell
+from drengine.common.keyfiles import encryption
 from drengine.lab import keypool
 from drengine.lab.tls import private_bytes
 
@@ -38,7 +38,9 @@ def use_cheap_passphrases(set_attribute: SetAttribute = setattr) -> None:
         line = real_start_line(module, arguments)
         if module != _ENROLL:
             return line
-        lower = f"from drengine.keyfiles import encryption; encryption.ROUNDS = {CHEAP_ROUNDS}"
+        lower = (
+            f"from drengine.common.keyfiles import encryption; encryption.ROUNDS = {CHEAP_ROUNDS}"
+        )
         return line.replace(f"from {module} import", f"{lower}; from {module} import")
 
     set_attribute(encryption, "ROUNDS", CHEAP_ROUNDS)
@@ -62,7 +64,7 @@ def print_plans_only_on_request() -> None:
 
     The edition that a daily check puts into the kit gets a placeholder, which nobody reads.
     """
-    document = sys.modules["drengine.app.recovery_plan.document"]
+    document = sys.modules["drengine.protect.recovery_plan.document"]
     real_pdf_of = document.pdf_of
 
     def pdf_of(page: str, at_ms: int) -> bytes:

@@ -7,8 +7,8 @@ from typing import Any
 
 from support.fake_reads import closed_hsm, context
 
-from drengine.errors import AzureError
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError
+from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     InstanceKey,

@@ -12,10 +12,10 @@ from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent
 from drengine.actions.registry import REGISTRY
-from drengine.errors import AzureError
-from drengine.model.cloud import HsmTrace, Permission
-from drengine.model.endpoints import Endpoint
-from drengine.model.key_users import KeyUsers
+from drengine.common.errors import AzureError
+from drengine.estate.azure_resources import HsmTrace, Permission
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.hsm.private_endpoints import Endpoint
 
 PUT_BACK = REGISTRY.actions["resources.put_back"]
 HUB = "/subscriptions/hub/resourceGroups/net/providers/Microsoft.Network"

@@ -12,12 +12,14 @@ from unittest.mock import patch
 from support.fake_reads import context
 
 from drengine.actions.action import PastRun
-from drengine.actions.estate.compare_instances import group_changes
-from drengine.actions.estate.plan_reseed import discover_reseed
+from drengine.actions.follow_up.compare_instances import group_changes
+from drengine.actions.follow_up.plan_reseed import discover_reseed
 from drengine.actions.sql.group_history import FORCED
 from drengine.actions.sql.lost_copies import Pair
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.cloud import (
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.times import utc_seconds
+from drengine.engine.state.run import StepState
+from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
@@ -28,9 +30,7 @@ from drengine.model.cloud import (
     Permission,
     Protector,
 )
-from drengine.model.resources import Next
-from drengine.model.run import StepState
-from drengine.model.times import utc_seconds
+from drengine.estate.recovery.missing_resources import Next
 
 A, B = (
     f"/subscriptions/s{x}/resourceGroups/rg/providers/Microsoft.Sql/managedInstances/{x}"
@@ -287,7 +287,7 @@ def planned(
 
 
 def missing(ctx: Any) -> list[Any]:
-    with patch("drengine.actions.estate.compare_instances.added_instances", return_value=[]):
+    with patch("drengine.actions.follow_up.compare_instances.added_instances", return_value=[]):
         return [one for one in asyncio.run(group_changes(ctx)) if one.next is not Next.NOTHING]
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.installation import runbook_folder
-from drengine.model.catalogue import Repeat
-from drengine.runbook.loader import check, load_runbook
+from drengine.common.installation import runbook_folder
+from drengine.runbook.loading.loader import check, load_runbook
+from drengine.runbook.types.catalogue import Repeat
 
 SHIPPED = sorted(Path(runbook_folder()).glob("*.yaml"))
 

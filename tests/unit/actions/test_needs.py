@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 
 from drengine.actions.action import Action, StepContext
-from drengine.actions.drills.practice import OnSource
 from drengine.actions.registry import CATALOGUE, REGISTRY
-from drengine.model.catalogue import Needs
-from drengine.model.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS
+from drengine.actions.rehearsal.practice import OnSource
+from drengine.runbook.types.catalogue import Needs
+from drengine.runbook.types.known_inputs import KNOWN_DISCOVERIES, KNOWN_INPUTS
 
 RELEASED = Path(__file__).parents[2] / "replay" / "c56006c" / "needs.json"
 """What each action, fact and rule read then; of a rule, with its facts."""
@@ -31,7 +31,7 @@ READERS = {
     **{f"fact {name}": observer for name, observer in REGISTRY.observers.items()},
     **{f"rule {name}": rule.check for name, rule in REGISTRY.rules.items()},
 }
-READING_PACKAGES = ("drengine.actions", "drengine.rules", "drengine.model.shapes")
+READING_PACKAGES = ("drengine.actions",)
 PROPERTIES = {
     name: found.fget for name, found in vars(StepContext).items() if isinstance(found, property)
 }

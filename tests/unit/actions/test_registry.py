@@ -11,8 +11,8 @@ import pytest
 
 import drengine.actions
 from drengine.actions.registry import CATALOGUE, MODULES
-from drengine.model.catalogue import COMMANDS, NO_PERMISSIONS, Irreversible, Repeat
-from drengine.model.known_inputs import KNOWN_DISCOVERIES
+from drengine.runbook.types.catalogue import COMMANDS, NO_PERMISSIONS, Irreversible, Repeat
+from drengine.runbook.types.known_inputs import KNOWN_DISCOVERIES
 
 SPECS = {name: spec for name, spec in CATALOGUE.actions.items() if name not in CATALOGUE.others}
 

@@ -9,9 +9,9 @@ from support.fake_reads import context
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.actions.tabletop import TabletopAction
-from drengine.app.library import find_shipped, shipped_runbook_names
-from drengine.runbook.expressions import evaluate, references, texts
-from drengine.runbook.loader import load_runbook
+from drengine.host.runbooks.library import find_shipped, shipped_runbook_names
+from drengine.runbook.expressions.evaluate import evaluate, references, texts
+from drengine.runbook.loading.loader import load_runbook
 
 
 @pytest.mark.parametrize("name", shipped_runbook_names())

@@ -11,9 +11,9 @@ from support.fake_reads import context, ours
 
 from drengine.actions.action import Absent, Undecidable
 from drengine.actions.registry import REGISTRY
-from drengine.errors import InputError
-from drengine.model.findings import Severity, all_hold
-from drengine.rules.catalogue import RULES
+from drengine.actions.rules.catalogue import RULES
+from drengine.common.errors import InputError
+from drengine.runbook.types.findings import Severity, all_hold
 
 NONE = {"inventory": None}
 

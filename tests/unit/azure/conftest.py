@@ -27,7 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from drengine.azure import pace
+from drengine.azure import rate_limits
 from drengine.azure.auth import AzureSession, CachedCredential
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
@@ -329,7 +329,7 @@ def azure(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scr
         monkeypatch.delenv(name)
     monkeypatch.setenv("HTTPS_PROXY", server.proxy)
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
-    monkeypatch.setattr(pace, "LONGEST_PAUSE_SECONDS", 0.0)
+    monkeypatch.setattr(rate_limits, "LONGEST_PAUSE_SECONDS", 0.0)
     _forget_challenges()
     yield server
     server.stop()

@@ -8,7 +8,7 @@ import pytest
 
 from drengine.azure.archive import BlobArchive, Retention
 from drengine.azure.transport import MAX_BODY_BYTES
-from drengine.errors import GuardError
+from drengine.common.errors import GuardError
 
 DATED = {"last-modified": "Tue, 01 Dec 2026 00:00:00 GMT"}
 TEN_YEARS = Retention(2_110_000_000_000, locked=True, legal_hold=False)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from drengine.model.cloud import StorageTarget
-from drengine.model.secret import Secret
+from drengine.common.secret import Secret
+from drengine.estate.azure_resources import StorageTarget
 
 TARGET = StorageTarget("https://lab-acct.blob.core.windows.net/backups")
 

@@ -6,7 +6,7 @@ from urllib.parse import parse_qsl
 
 import pytest
 
-from drengine.model.times import instant_ms
+from drengine.common.times import instant_ms
 
 CONTAINER = "https://acct.blob.core.windows.net/backups"
 KEY = b"""<UserDelegationKey><SignedOid>o</SignedOid><SignedTid>t</SignedTid>

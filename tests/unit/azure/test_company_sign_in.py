@@ -20,7 +20,7 @@ from drengine.azure import auth
 from drengine.azure.auth import CachedCredential, open_session, session_of
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
-from drengine.errors import AzureError, LabMismatch, NotAuthorized
+from drengine.common.errors import AzureError, LabMismatch, NotAuthorized
 
 ARM = "https://management.azure.com/.default"
 HSM = "https://x.managedhsm.azure.net/"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from drengine.actions.cached_reads import CachedReads
+from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.azure.consumers import keys_in, parse_graph_row
 
 HOST = "lab--hsm.managedhsm.azure.net"

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.actions.backups import backup
+from drengine.actions.backups import backup_and_restore
 from drengine.actions.key_use import instances
 from drengine.actions.sql import protectors
 from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql
-from drengine.azure.answers import normalize_code, service_error
+from drengine.azure.responses import normalize_code, service_error
+from drengine.common.gather import WITHOUT_RESOURCES
 from drengine.engine.core.retry import _DENIAL_CODES
-from drengine.model.gather import WITHOUT_RESOURCES
-from drengine.model.service_codes import SERVICE_CODES
+from drengine.estate.azure_error_codes import SERVICE_CODES
 
 DECIDING = {
     *SERVICE_CODES,
@@ -20,7 +20,7 @@ DECIDING = {
     *(*hsms._ABSENT, *arm_sql._ABSENT, *WITHOUT_RESOURCES, *subscription._ABSENT),
     *(*hsm_data._NEVER_UPLOADED, hsm_data._BUSY, *operations._NOT_GONE, *storage._BAD_SIGNATURE),
     *(
-        *backup._UNRELATED_CODES,
+        *backup_and_restore._UNRELATED_CODES,
         *instances._INCONCLUSIVE_CODES,
         protectors._NOT_ALLOWED_WHILE_INACCESSIBLE,
     ),

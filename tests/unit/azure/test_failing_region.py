@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from drengine.azure.cloud import AzureCloud
-from drengine.errors import AzureError
-from drengine.model.silence import Silence
+from drengine.azure.read_timeouts import Silence
+from drengine.common.errors import AzureError
 
 IDENTITY = "/subscriptions/s/resourceGroups/g/providers/Microsoft.ManagedIdentity/x/name"
 

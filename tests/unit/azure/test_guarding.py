@@ -16,7 +16,7 @@ from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
 from drengine.azure.request_log import RequestAttempt, attempting, collect_exchanges, redacted_path
 from drengine.azure.transport import SharedTransport
-from drengine.errors import (
+from drengine.common.errors import (
     AzureError,
     Fenced,
     GuardError,
@@ -25,8 +25,8 @@ from drengine.errors import (
     NotAuthorized,
     UnknownOutcome,
 )
-from drengine.model.cloud import NewHsm, Operation, OperationKind, StorageTarget
-from drengine.model.secret import Secret
+from drengine.common.secret import Secret
+from drengine.estate.azure_resources import NewHsm, Operation, OperationKind, StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com"

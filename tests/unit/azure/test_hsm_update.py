@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from drengine.errors import AzureError, UnknownOutcome
+from drengine.common.errors import AzureError, UnknownOutcome
 
 IDENTITY = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.ManagedIdentity/x/backup"
 RULES = {

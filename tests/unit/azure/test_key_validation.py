@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.model.key_validation import KeyValidation
+from drengine.estate.consumers.key_validation import KeyValidation
 
 KID = "https://lab--hsm.managedhsm.azure.net/keys/k/v"
 SUBSCRIPTION = "/subscriptions/22222222-2222-4222-8222-222222222222"

@@ -19,12 +19,12 @@ from azure.core.credentials import AccessTokenInfo
 from azure.storage.blob import ContainerClient
 from support.kits import Site, signer
 
-from drengine.app.kit.open import KitUse
-from drengine.app.kit.publish import publish
 from drengine.azure import auth
 from drengine.azure.endpoints import Endpoints
 from drengine.azure.transport import MAX_BODY_BYTES, SharedTransport
-from drengine.errors import KitUnavailable
+from drengine.common.errors import KitUnavailable
+from drengine.kit.open import KitUse
+from drengine.kit.publish import publish
 
 pytestmark = pytest.mark.tools("node")
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from drengine.actions.cached_reads import CachedReads
+from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.azure import storage, transport
-from drengine.errors import AzureError, GuardError
-from drengine.model.cloud import RoleAssignment, StorageTarget
+from drengine.common.errors import AzureError, GuardError
+from drengine.estate.azure_resources import RoleAssignment, StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com"

@@ -7,8 +7,8 @@ import json
 import pytest
 
 from drengine.azure.operations import status_of
-from drengine.errors import AzureError, DrError, UnknownOutcome
-from drengine.model.cloud import Operation, OperationKind, OperationState
+from drengine.common.errors import AzureError, DrError, UnknownOutcome
+from drengine.estate.azure_resources import Operation, OperationKind, OperationState
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com/subscriptions/s"
@@ -299,7 +299,7 @@ async def test_a_401_to_a_poll_never_sends_the_backup_again(azure, cloud, new_re
 
 
 def _target():
-    from drengine.model.cloud import StorageTarget
+    from drengine.estate.azure_resources import StorageTarget
 
     return StorageTarget("https://lab-acct.blob.core.windows.net/c")
 

@@ -9,12 +9,12 @@ import pytest
 import requests
 
 from drengine.actions.action import CommandCall
-from drengine.app.local_commands import LocalCommands
-from drengine.azure.answers import error_reason
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.proxy import without_proxy_password
+from drengine.azure.responses import error_reason
 from drengine.cli.crash import redact
-from drengine.errors import DrError, InputError
+from drengine.common.errors import DrError, InputError
+from drengine.host.commands.local import LocalCommands
 
 
 async def test_a_proxy_without_a_scheme_is_used_with_its_password(

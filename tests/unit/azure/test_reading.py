@@ -14,9 +14,9 @@ from drengine.azure.hsm_client import parse_key_version
 from drengine.azure.hsms import parse_hsm
 from drengine.azure.sql import parse_database, parse_failover_group
 from drengine.azure.vaults import parse_vault
-from drengine.errors import AzureError, NotAuthorized, Throttled
-from drengine.model.cloud import StorageTarget
-from drengine.model.secret import Secret
+from drengine.common.errors import AzureError, NotAuthorized, Throttled
+from drengine.common.secret import Secret
+from drengine.estate.azure_resources import StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 RESOURCE = {"id": "/subscriptions/s/resourceGroups/rg/x", "name": "lab--hsm", "properties": {}}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from drengine.azure.resources import Resolver
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 
 
 @pytest.fixture(autouse=True)

@@ -6,8 +6,14 @@ import pytest
 
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
-from drengine.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
-from drengine.model.cloud import NewHsm, Operation, OperationKind, RoleAssignment, StorageTarget
+from drengine.common.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
+from drengine.estate.azure_resources import (
+    NewHsm,
+    Operation,
+    OperationKind,
+    RoleAssignment,
+    StorageTarget,
+)
 
 HSM = "https://lab--hsm.managedhsm.azure.net/"
 SQL = (

@@ -6,7 +6,7 @@ import asyncio
 from itertools import count
 
 from drengine.azure.shared_read import SharedRead
-from drengine.errors import AzureError
+from drengine.common.errors import AzureError
 
 
 def numbered_reads(failing=0):

@@ -17,7 +17,7 @@ from drengine.azure import auth
 from drengine.azure.auth import CachedCredential, claims_unverified, open_session, session_of
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
-from drengine.errors import AzureError, InputError, LabMismatch, NotAuthorized, Throttled
+from drengine.common.errors import AzureError, InputError, LabMismatch, NotAuthorized, Throttled
 
 SCOPE = "https://management.azure.com/.default"
 
@@ -238,7 +238,7 @@ def test_a_thread_that_hangs_does_not_keep_the_process():
 SIGNED_OUT = """
 import sys
 from drengine.azure.auth import open_session
-from drengine.errors import NotAuthorized
+from drengine.common.errors import NotAuthorized
 try:
     open_session("azure-cli", lab=False)
 except NotAuthorized:

@@ -6,8 +6,8 @@ import pytest
 
 from drengine.actions.key_use.key_users import affects_everything
 from drengine.azure.cloud import AzureCloud
-from drengine.errors import NoResponse
-from drengine.model.silence import Silence
+from drengine.azure.read_timeouts import Silence
+from drengine.common.errors import NoResponse
 
 SQL = "/subscriptions/s/resourceGroups/g/providers/Microsoft.Sql/managedInstances"
 INSTANCES = [{"id": f"{SQL}/{name}", "name": name, "location": "West Europe"} for name in "ab"]

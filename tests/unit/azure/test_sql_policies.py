@@ -3,7 +3,7 @@
 import pytest
 
 from drengine.azure.sql import parse_database, parse_failover_group
-from drengine.model.cloud import group_policy
+from drengine.estate.azure_resources import group_policy
 
 AUTOMATIC = {"failoverPolicy": "Automatic", "failoverWithDataLossGracePeriodMinutes": 120}
 

@@ -14,8 +14,8 @@ from drengine.azure.subscription import (
     parse_hsm_offer,
     parse_storage_account,
 )
-from drengine.errors import NotAuthorized
-from drengine.model.cloud import HsmOffer
+from drengine.common.errors import NotAuthorized
+from drengine.estate.azure_resources import HsmOffer
 
 IDENTITY = (
     "/subscriptions/s/resourceGroups/rg/providers"

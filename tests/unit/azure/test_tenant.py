@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
-from drengine.app.recover.options import AzureState
-from drengine.app.recover.read_azure import locate_hsm
 from drengine.azure.cloud import AzureCloud
-from drengine.errors import AzureError, NotAuthorized
-from drengine.model.gather import Listing
-from drengine.model.known_estate import (
+from drengine.azure.read_timeouts import Silence
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import Listing
+from drengine.estate.session_knowledge import (
     CREATES_TARGET,
     FAILED_OVER_FROM,
     IS_DAILY_CHECK,
@@ -19,7 +18,8 @@ from drengine.model.known_estate import (
     RecordedHsm,
     know_estate,
 )
-from drengine.model.silence import Silence
+from drengine.recover.planner.options import AzureState
+from drengine.recover.planner.read_azure import locate_hsm
 
 HOST = "prod.managedhsm.azure.net"
 READER = {"value": [{"actions": ["*/read"], "notActions": []}]}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from drengine.azure.auth import _not_signed_in_error
-from drengine.errors import SIGN_IN
+from drengine.common.errors import SIGN_IN
 
 
 @pytest.mark.parametrize("is_windows", [True, False])

@@ -15,7 +15,7 @@ from drengine.ceremony.session import combine as combine_module
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.workers import spawn
 from drengine.ceremony.workers.messages import read_result, without_accept_option
-from drengine.errors import (
+from drengine.common.errors import (
     CeremonyError,
     DomainError,
     InputFileError,

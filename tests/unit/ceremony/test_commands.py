@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from drengine.cli.ceremony import ceremony
-from drengine.errors import DomainError, QuorumError, UsageError
+from drengine.common.errors import DomainError, QuorumError, UsageError
 
 ROOT = Path(__file__).parents[3]
 

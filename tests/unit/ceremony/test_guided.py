@@ -13,32 +13,32 @@ from support import gated_run, kits
 from support.ceremony_people import AtTerminal, Combiner, Custodian
 
 from drengine.actions.registry import CATALOGUE
-from drengine.app.decisions.deliver import submit_ceremony_result, submit_delivery
-from drengine.app.decisions.submit import ActingPerson
-from drengine.app.kit.messages import ReplyKind, new_replies, queue_call, send_reply
-from drengine.app.kit.unpack import join_requests, register_folder
-from drengine.app.status.view import read_run
-from drengine.app.status.waits import ceremonies_of
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.result import CeremonyResult, parse_result
-from drengine.ceremony.documents.spoken import blob_words, exchange_words
+from drengine.ceremony.documents.spoken_code import blob_words, exchange_words
 from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers import contribute, enroll
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource
-from drengine.engine.chain import Chain
-from drengine.engine.create_run import create_run
-from drengine.engine.inbox import record_signals
-from drengine.errors import CeremonyError, VerificationError
-from drengine.kit.call import CeremonyCall, GateCall, KitCall
-from drengine.kit.people import Custody, JoinRequest, admit
-from drengine.model.canonical import sha256_hex
-from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.run import REJECTED, StepStatus
-from drengine.runbook.loader import load_runbook
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, VerificationError
+from drengine.driver.chain import Chain
+from drengine.driver.create_run import create_run
+from drengine.driver.inbox import record_signals
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import REJECTED, StepStatus
+from drengine.kit.format.call import CeremonyCall, GateCall, KitCall
+from drengine.kit.format.members import Custody, JoinRequest, admit
+from drengine.kit.messages import ReplyKind, new_replies, queue_call, send_reply
+from drengine.kit.unpack import join_requests, register_folder
+from drengine.runbook.loading.loader import load_runbook
+from drengine.runbook.types.plan import PlanPart
+from drengine.runs.decisions.deliver import submit_ceremony_result, submit_delivery
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.status.view import read_run
+from drengine.runs.status.waits import ceremonies_of
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from drengine.app.ceremony.own_files import OwnFiles
 from drengine.ceremony.register.enroll import NewKeys, make_keys
 from drengine.ceremony.session.combine import combine
 from drengine.ceremony.session.verify import verify_transcript
@@ -14,6 +13,7 @@ from drengine.cli.ceremony import key_questions
 from drengine.cli.ceremony.combine import one_machine_transcript
 from drengine.cli.ceremony.guided import custodian
 from drengine.cli.recover.answers import _ask_for_keys, _Prompt
+from drengine.runs.custodians.own_files import OwnFiles
 
 
 @pytest.fixture

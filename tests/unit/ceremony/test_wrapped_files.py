@@ -9,22 +9,18 @@ from cryptography.hazmat.primitives import serialization as forms
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from drengine.actions.deliveries import check_file
-from drengine.app.connect import store_input_file
-from drengine.app.decisions.override import read_evidence
-from drengine.app.kit.journals import _is_secret
-from drengine.app.recover.documents import RecoveryDocuments
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES
-from drengine.ceremony.domain_file import (
-    domain_reference,
-    may_be_json,
-    read_domain_file,
-)
+from drengine.ceremony.domain_file import domain_reference, may_be_json, read_domain_file
 from drengine.ceremony.workers.keys import MAX_KEY_BYTES, open_key_file
 from drengine.ceremony.workers.messages import KeySource
-from drengine.errors import InputFileError, ShareError
-from drengine.keyfiles.wrapping import has_private_key
-from drengine.model.canonical import sha256_hex
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import InputFileError, ShareError
+from drengine.common.keyfiles.wrapping import has_private_key
+from drengine.host.connect import store_input_file
+from drengine.kit.journals import _is_secret
+from drengine.recover.planner.find_documents import RecoveryDocuments
 from drengine.runbook.input_types import looks_secret
+from drengine.runs.decisions.override import read_evidence
 
 
 def as_string(data):

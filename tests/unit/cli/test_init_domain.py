@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from drengine.cli.ceremony import init_domain
-from drengine.errors import AzureError, StepFailed
-from drengine.model.cloud import OperationState
+from drengine.common.errors import AzureError, StepFailed
+from drengine.estate.azure_resources import OperationState
 
 
 def hsm(status):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from drengine.app.status.next_commands import _commands_after_refusal
+from drengine.runs.status.next_commands import _commands_after_refusal
 
 
 @pytest.mark.parametrize(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from support.gated_run import Person, Place
 
-from drengine.app.status.view import read_run
+from drengine.common.errors import GuardError
 from drengine.drills.people import PlayedPeople
-from drengine.errors import GuardError
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.status.view import read_run
 
 
 def test_a_gate_that_asked_anew_meanwhile_ends_no_drill(tmp_path):

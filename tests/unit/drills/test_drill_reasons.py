@@ -11,8 +11,8 @@ import pytest
 from support.memory_store import MemoryStore
 
 from drengine.drills.drill import explain_verdict
+from drengine.engine.state.records import RecordType as R
 from drengine.evidence.facts.collect import collect
-from drengine.model.records import RecordType as R
 
 STORY = Path(__file__).resolve().parents[1] / "evidence" / "story.py"
 

@@ -9,12 +9,12 @@ import pytest
 
 from drengine.cli.lab_clock import skipping_waits
 from drengine.cli.main import USAGE, run
-from drengine.clock import ACTIVITY, LabClock
+from drengine.common.clock import ACTIVITY, LabClock
+from drengine.common.errors import CommandEnded, StepFailed
+from drengine.common.times import HOUR_MS
 from drengine.drills.skip_waits import WaitSkipper
 from drengine.drills.turns import REQUEST_MS
-from drengine.errors import CommandEnded, StepFailed
 from drengine.lab.clock import LabHomeClock
-from drengine.model.times import HOUR_MS
 
 
 @pytest.fixture

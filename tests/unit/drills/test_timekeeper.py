@@ -6,7 +6,7 @@ import pytest
 
 from drengine.drills.timekeeper import Timekeeper
 from drengine.drills.turns import IdleReport
-from drengine.model.run import RunStatus, StepStatus
+from drengine.engine.state.run import RunStatus, StepStatus
 
 START_MS = 1_000_000
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.clock import ACTIVITY, LabClock
+from drengine.common.clock import ACTIVITY, LabClock
 from drengine.drills.turns import REQUEST_MS, IdleReport, Turns
 from drengine.lab.clock import LabHomeClock as ClockOfLab
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 from support.memory_store import MemoryStore
 
+from drengine.common.errors import JournalDamaged
+from drengine.common.ids import RunId
 from drengine.engine import run_state
 from drengine.engine.core import fold as folding
 from drengine.engine.core.fold import fold
+from drengine.engine.journal.cache import BoundedCache
 from drengine.engine.run_state import MAX_CACHED_STATES, MAX_CACHED_STEPS, read_history, read_state
-from drengine.errors import JournalDamaged
-from drengine.journal.cache import BoundedCache
-from drengine.model.ids import RunId
-from drengine.model.records import Draft
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import Draft
+from drengine.engine.state.records import RecordType as R
 
 RUN = RunId("r-0123456789ab")
 OPENED = Draft(R.RUN_OPENED, "engine", {}, 1, 1)

@@ -15,18 +15,18 @@ from copy import copy
 from dataclasses import replace
 from pathlib import Path
 
+from drengine.common.canonical_json import canonical, sha256_hex
+from drengine.common.installation import build_name
+from drengine.engine.trust.approval import ApprovalStatement, Asked
+from drengine.engine.trust.enroll import KeyToEnrol, enrol
+from drengine.engine.trust.keys import make_key, public_pem
+from drengine.engine.trust.signatures import key_signer, sign_envelope
+from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle import layout as b
 from drengine.evidence.bundle.folder import Sources, facts_bytes
 from drengine.evidence.bundle.layout import SUMS, write_sums
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.render import reports_of
-from drengine.installation import build_name
-from drengine.model.canonical import canonical, sha256_hex
-from drengine.trust.approval import ApprovalStatement, Asked
-from drengine.trust.enroll import KeyToEnrol, enrol
-from drengine.trust.keys import make_key, public_pem
-from drengine.trust.register import read_trust
-from drengine.trust.signatures import key_signer, sign_envelope
 
 HOUR = 3_600_000
 NAMES = ("alice", "bob")
@@ -222,7 +222,7 @@ class Forger:
 
     def resign(self, records, place: int, **other) -> None:
         """Sign the decision in a record again, as the chain before it is now."""
-        from drengine.trust.approval import read_approval
+        from drengine.engine.trust.approval import read_approval
 
         self.rechain(records)
         fresh = self.records()

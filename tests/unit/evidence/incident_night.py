@@ -10,10 +10,10 @@ import pytest
 from support import kits
 from support.told_estate import Estate
 
-from drengine.app.evidence.seal import SealOptions, seal
-from drengine.app.home import bundle_folder
-from drengine.app.kit.unpack import trust_folder
 from drengine.cli.main import run
+from drengine.host.home import bundle_folder
+from drengine.kit.unpack import trust_folder
+from drengine.runs.reports.seal import SealOptions, seal
 
 TASK = "owners of applications: replace the old address: az graph query -q old"
 

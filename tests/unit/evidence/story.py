@@ -7,13 +7,13 @@ lifecycle does not allow fails where it is told.
 from __future__ import annotations
 
 import drengine
+from drengine.common.canonical_json import digest, sha256_hex
+from drengine.common.ids import child_id
 from drengine.engine.core.fold import apply, fold
-from drengine.model.canonical import digest, sha256_hex
-from drengine.model.ids import child_id
-from drengine.model.plan import CloudIdentity, Plan, PlanPart
-from drengine.model.records import Draft
-from drengine.model.records import RecordType as R
-from drengine.model.runbook import RunClass
+from drengine.engine.state.records import Draft
+from drengine.engine.state.records import RecordType as R
+from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
+from drengine.runbook.types.runbook import RunClass
 
 MINUTE = 60_000
 START_MS = 1_795_341_600_000  # 2026-11-22T10:00:00Z

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from evidence_story import GROUPS, error, finding
 
-from drengine.model.records import RecordType as R
+from drengine.engine.state.records import RecordType as R
 
 KEYS = {
     "keys": [

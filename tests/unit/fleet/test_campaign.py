@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.errors import RunbookError
+from drengine.common.errors import RunbookError
+from drengine.common.times import typed_ms
 from drengine.fleet.schedule import Drill, read_campaign
-from drengine.model.times import typed_ms
 
 FILE = """\
 apiVersion: drengine/v1

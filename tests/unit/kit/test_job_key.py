@@ -9,18 +9,18 @@ from dataclasses import asdict, replace
 import pytest
 from support.kits import CONFIG, Site, public_key, signer, with_person
 
-from drengine.app.init.roles import job_role
-from drengine.app.kit.inventories import inventory_files, put_inventory
-from drengine.app.kit.open_work import ACCEPTED, OpenWork
-from drengine.app.kit.results import OUTCOMES, RunOutcome
-from drengine.app.kit.unpack import trust_folder
-from drengine.app.library import find_shipped, shipped_runbook_names
-from drengine.app.plans.from_kit import kit_inputs
-from drengine.app.plans.make_plan import load_runbook
-from drengine.app.recover.options import REBUILD
-from drengine.errors import GuardError
-from drengine.kit.people import change_roles
-from drengine.trust.register import read_trust
+from drengine.common.errors import GuardError
+from drengine.engine.trust.trust_folder import read_trust
+from drengine.host.runbooks.library import find_shipped, shipped_runbook_names
+from drengine.kit.format.members import change_roles
+from drengine.kit.inventories import inventory_files, put_inventory
+from drengine.kit.open_work import ACCEPTED, OpenWork
+from drengine.kit.results import OUTCOMES, RunOutcome
+from drengine.kit.unpack import trust_folder
+from drengine.protect.init.roles import job_role
+from drengine.recover.planner.options import REBUILD
+from drengine.runs.plans.from_kit import kit_inputs
+from drengine.runs.plans.make_plan import load_runbook
 
 HSM = CONFIG.hsm_name
 

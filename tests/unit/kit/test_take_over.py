@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from support.kits import first_content, public_key, with_person
 
-from drengine.app.init.draft import with_trust
-from drengine.kit.people import change_roles, remove
-from drengine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
+from drengine.engine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
+from drengine.kit.format.members import change_roles, remove
+from drengine.protect.init.draft import with_trust
 
 PEOPLE = with_person(first_content(), "ada", "operator", "database-owner").people
 

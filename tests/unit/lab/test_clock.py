@@ -10,14 +10,14 @@ from types import SimpleNamespace
 import pytest
 from support.machine_time import MachineTime
 
-from drengine.clock import LabClock as EngineClock
+from drengine.common.clock import LabClock as EngineClock
 from drengine.lab.clock import ClockSetting, LabHomeClock
 
 
 @pytest.fixture(autouse=True)
 def machine(monkeypatch: pytest.MonkeyPatch) -> MachineTime:
     machine = MachineTime()
-    monkeypatch.setattr("drengine.clock.time", machine)
+    monkeypatch.setattr("drengine.common.clock.time", machine)
     # The lab stamps its file with the real time: a reader recognizes a change by that.
     lab_time = SimpleNamespace(time=machine.time, time_ns=time.time_ns)
     monkeypatch.setattr("drengine.lab.clock.time", lab_time)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from drengine.errors import InputFileError
+from drengine.common.errors import InputFileError
 from drengine.lab import estatefile
 
 YAML = """\

@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 import pytest
 
-from drengine.errors import RunbookError
-from drengine.model.catalogue import ActionSpec, Catalogue, Parameter, Repeat
-from drengine.model.runbook import Runbook
-from drengine.runbook.loader import check, load_runbook
+from drengine.common.errors import RunbookError
+from drengine.runbook.loading.loader import check, load_runbook
+from drengine.runbook.types.catalogue import ActionSpec, Catalogue, Parameter, Repeat
+from drengine.runbook.types.runbook import Runbook
 
 RUNBOOK = """\
 apiVersion: drengine/v1

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drengine.app.library import Library, catalogue, shipped_runbook_names
-from drengine.model.runbook import Runbook
+from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names
+from drengine.runbook.types.runbook import Runbook
 
 STEPS = (
     *("exchange-key", "restore-blob", "upload-domain", "read-rights", "backup-target"),

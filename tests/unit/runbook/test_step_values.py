@@ -7,15 +7,15 @@ from dataclasses import dataclass, field, replace
 import pytest
 from support.two_step_run import RUN, SPEC, WHERE, Change, Small
 
-from drengine.errors import InputError, StoreFailed
-from drengine.model.catalogue import Catalogue, Parameter
-from drengine.model.plan import PlanPart
-from drengine.model.records import RecordType as R
-from drengine.model.run import StepStatus as S
-from drengine.model.runbook import RunClass
-from drengine.runbook.loader import check, load_runbook
-from drengine.runbook.planner import make_plan
+from drengine.common.errors import InputError, StoreFailed
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import StepStatus as S
+from drengine.runbook.loading.loader import check, load_runbook
+from drengine.runbook.planning.planner import make_plan
 from drengine.runbook.step_values import typed_values
+from drengine.runbook.types.catalogue import Catalogue, Parameter
+from drengine.runbook.types.plan import PlanPart
+from drengine.runbook.types.runbook import RunClass
 
 FORCE = Parameter("force", "whether to", required=False, type="bool")
 TYPED = replace(SPEC, parameters=(FORCE,))

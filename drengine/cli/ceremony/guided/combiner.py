@@ -6,22 +6,27 @@ from contextlib import closing
 
 import click
 
-from drengine.app.ceremony.combiner import Collector, check_witness, finished_result, open_session
-from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
-from drengine.app.kit.messages import ReplyKind
-from drengine.app.status.command_prefix import for_someone_else
 from drengine.ceremony.documents.result import CeremonyResult
-from drengine.ceremony.documents.spoken import blob_words, exchange_digest
+from drengine.ceremony.documents.spoken_code import blob_words, exchange_digest
 from drengine.ceremony.session.session import SWAP_TEXT, CeremonySession
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.cli import output
 from drengine.cli.asking import show_mistake
 from drengine.cli.ceremony.guided import questions
 from drengine.cli.ceremony.open import interrupt_on_termination
-from drengine.errors import CeremonyError, DrError
-from drengine.kit.config import CONNECTED
-from drengine.model.canonical import sha256_hex
-from drengine.shell import command
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import CeremonyError, DrError
+from drengine.common.shell import command
+from drengine.kit.format.config import CONNECTED
+from drengine.kit.messages import ReplyKind
+from drengine.runs.custodians.combiner import (
+    Collector,
+    check_witness,
+    finished_result,
+    open_session,
+)
+from drengine.runs.custodians.mailbox import Mailbox, NeededCeremony
+from drengine.runs.status.command_prefix import for_someone_else
 
 _REQUEST_NAME = "the operator's request"
 

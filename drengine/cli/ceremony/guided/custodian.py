@@ -8,10 +8,6 @@ from typing import NamedTuple
 
 import click
 
-from drengine.app.ceremony.custodian import Requests, enrolment_of, send_share
-from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
-from drengine.app.ceremony.own_files import OwnFiles, own_files, remember_own_files
-from drengine.app.kit.identity import signing_key_file
 from drengine.ceremony.documents.register import Enrolment
 from drengine.ceremony.documents.request import CeremonyRequest
 from drengine.ceremony.register.enroll import Keys, prove_possession
@@ -22,7 +18,11 @@ from drengine.cli import output
 from drengine.cli.ceremony.guided.questions import ask_path, ask_words, find_domain, wait_for
 from drengine.cli.ceremony.prompts import ask_secret, protection_text
 from drengine.cli.key_consent import accepts_open_permissions
-from drengine.errors import ShareError
+from drengine.common.errors import ShareError
+from drengine.kit.identity import signing_key_file
+from drengine.runs.custodians.custodian import Requests, enrolment_of, send_share
+from drengine.runs.custodians.mailbox import Mailbox, NeededCeremony
+from drengine.runs.custodians.own_files import OwnFiles, own_files, remember_own_files
 
 
 class _UnlockedKeys(NamedTuple):

@@ -10,16 +10,16 @@ from typing import Final, TypeVar
 
 import click
 
-from drengine.app.ceremony.mailbox import Mailbox
-from drengine.app.ceremony.own_files import own_files, read_expected_domain, remember_own_files
-from drengine.app.kit.people import list_members
-from drengine.ceremony.documents.spoken import compare_words
+from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.cli import output
 from drengine.cli.asking import ask, show_mistake
-from drengine.errors import DrError
-from drengine.files import readable_path, typed_path
-from drengine.system import has_input
-from drengine.text import one_line
+from drengine.common.errors import DrError
+from drengine.common.files import readable_path, typed_path
+from drengine.common.system import has_input
+from drengine.common.text import one_line
+from drengine.kit.manage_people import list_members
+from drengine.runs.custodians.mailbox import Mailbox
+from drengine.runs.custodians.own_files import own_files, read_expected_domain, remember_own_files
 
 T = TypeVar("T")
 

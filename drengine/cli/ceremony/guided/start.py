@@ -7,15 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from drengine.app.ceremony.combiner import words_to_approve
-from drengine.app.ceremony.custodian import is_custodian
-from drengine.app.ceremony.mailbox import Mailbox, NeededCeremony
-from drengine.app.decisions.waiting import OpenGate, open_gates
-from drengine.app.home import Home
-from drengine.app.kit.carried import open_with_files
-from drengine.app.kit.identity import read_identity
-from drengine.app.kit.options import KitOptions
-from drengine.app.sign_in import SignIn
 from drengine.ceremony.workers.hardening import require_linux_to_combine
 from drengine.cli import output
 from drengine.cli.ceremony.guided.combiner import guide_combiner
@@ -23,8 +14,17 @@ from drengine.cli.ceremony.guided.custodian import guide_custodian
 from drengine.cli.ceremony.prompts import warn_of_tracing
 from drengine.cli.kit.options import can_ask
 from drengine.cli.terminal import Terminal
-from drengine.errors import KitUnavailable, UsageError
+from drengine.common.errors import KitUnavailable, UsageError
 from drengine.evidence.text import utc
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.identity import read_identity
+from drengine.kit.open_from_request import open_with_files
+from drengine.kit.options import KitOptions
+from drengine.runs.custodians.combiner import words_to_approve
+from drengine.runs.custodians.custodian import is_custodian
+from drengine.runs.custodians.mailbox import Mailbox, NeededCeremony
+from drengine.runs.decisions.waiting import OpenGate, open_gates
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

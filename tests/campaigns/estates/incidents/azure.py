@@ -16,6 +16,7 @@ from campaigns.estates.incidents.story import Story
 from campaigns.estates.teams import Teams
 from campaigns.estates.truth import Truth, Version, read_truth
 from drengine.drills.timekeeper import SteppedClock
+from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.lab import commands
 from drengine.lab.arm import network
 from drengine.lab.arm import resource as hsms
@@ -30,7 +31,6 @@ from drengine.lab.settings import Settings
 from drengine.lab.spec import MAIN
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Store, Tx
-from drengine.model.hsm_roles import CRYPTO_AUDITOR
 
 MINUTE_MS = 60_000
 _DAY_MS = 24 * 60 * MINUTE_MS

@@ -10,14 +10,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from drengine.app.status.result import read_facts
-from drengine.app.status.view import RunFollower, RunView
-from drengine.app.status.waits import RESTORE_BLOB
-from drengine.journal.sqlite import SqliteStore
-from drengine.model.facts import EvidenceFacts
-from drengine.model.ids import RunId
-from drengine.model.records import Record
-from drengine.model.run import SECOND_PERSON
+from drengine.common.ids import RunId
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.records import Record
+from drengine.engine.state.run import SECOND_PERSON
+from drengine.evidence.facts.types import EvidenceFacts
+from drengine.runs.status.result import read_facts
+from drengine.runs.status.view import RunFollower, RunView
+from drengine.runs.status.waits import RESTORE_BLOB
 
 FOLLOW_UP = "mhsm-protect-again"
 FAILBACK = "mhsm-failback"

@@ -13,7 +13,7 @@ from campaigns.estates.incidents.backups import SoundBackup
 from campaigns.estates.incidents.journal import PassedGate
 from campaigns.estates.judge import is_recovered, lost_keys
 from campaigns.estates.truth import Truth, User, Version
-from drengine.model.outcome import Reached
+from drengine.estate.recovery.outcome import Reached
 
 Document = Mapping[str, Any]
 

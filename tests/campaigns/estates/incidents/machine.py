@@ -18,14 +18,14 @@ from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
-from drengine import clock
-from drengine.app.home import Home
 from drengine.azure.pipeline import ReadRetryPolicy
 from drengine.cli.main import main
+from drengine.common import clock
+from drengine.host.home import Home
 
 _PAUSES = {
-    "app.runs.relay": ("_FOLDER_SECONDS", "_KIT_SECONDS", "_OUTAGE_SECONDS"),
-    "app.decisions.waiting": ("_POLL_SECONDS",),
+    "runs.drive.relay": ("_FOLDER_SECONDS", "_KIT_SECONDS", "_OUTAGE_SECONDS"),
+    "runs.decisions.waiting": ("_POLL_SECONDS",),
     "cli.ceremony.guided.questions": ("_POLL_SECONDS",),
     "ceremony.session.session": ("_POLL_SECONDS",),
 }

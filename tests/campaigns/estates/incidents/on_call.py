@@ -20,9 +20,9 @@ from campaigns.estates.incidents.people import DEPUTY, LEAVER, OWNER, SIGN, Peop
 from campaigns.estates.incidents.story import MEANWHILE, Story, list_ingredients
 from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Terminal
 from campaigns.estates.play import input_options
+from drengine.engine.state.run import RunStatus
 from drengine.lab import commands
 from drengine.lab.settings import Settings
-from drengine.model.run import RunStatus
 
 NEW_LAPTOP = "olga-new-laptop"
 

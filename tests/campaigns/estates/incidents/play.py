@@ -26,9 +26,9 @@ from campaigns.estates.protection import (
     read_protection,
 )
 from campaigns.estates.truth import Truth
+from drengine.engine.state.run import RunStatus
 from drengine.lab import commands
 from drengine.lab.hsm.domain import fingerprint
-from drengine.model.run import RunStatus
 
 _MAY_NOT_BE_REACHED = {
     *("rejected-gate", "ctrl-c", "kill", "second-loss", "new-outage"),

@@ -20,8 +20,8 @@ from typing import Any
 from support.launcher import Launcher
 
 from campaigns.estates.incidents import machine
+from drengine.common.times import utc_text
 from drengine.drills.timekeeper import SteppedClock
-from drengine.model.times import utc_text
 
 Answer = str | Callable[["Terminal"], str | None]
 """What a person types at a prompt; a function returns None while they don't know it yet."""

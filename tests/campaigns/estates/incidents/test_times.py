@@ -9,7 +9,7 @@ import pytest
 from campaigns.estates.incidents import times
 from campaigns.estates.incidents.times import Event, Outage, Sample, flattering_times, sample_of
 from campaigns.estates.truth import Database, Truth, User
-from drengine.model.recovery_times import ListenerOutage, RecoveryTimes
+from drengine.evidence.facts.recovery_times import ListenerOutage, RecoveryTimes
 
 MINUTE = 60_000
 SHOP = frozenset({"shop"})

@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from campaigns.estates.incidents.judge import consumers
 from campaigns.estates.truth import Truth
+from drengine.evidence.facts.recovery_times import Exemption, RecoveryTimes
 from drengine.evidence.facts.times import incident_times
-from drengine.model.facts import EvidenceFacts
-from drengine.model.recovery_times import Exemption, RecoveryTimes
+from drengine.evidence.facts.types import EvidenceFacts
 
 POLL_MS = 60_000
 NO_PRIMARY = "a failover group"

@@ -10,19 +10,19 @@ from unittest.mock import Mock
 import pytest
 from support.purged_hsm import FILES, SHOP, purged
 
-from drengine.app.recover.compare import AssessedLoss
-from drengine.app.recover.consumers_at_risk import ConsumersAtRisk, label_of
-from drengine.app.recover.options import TRIAGE, AzureState
-from drengine.app.status.events import Event, condense_event
-from drengine.app.status.result import RunResult
 from drengine.cli import progress
 from drengine.cli.recover import show
 from drengine.cli.recover.operator import TerminalQuestions
-from drengine.model.findings import block, warn
-from drengine.model.key_state import Cause, KeyState
-from drengine.model.marks import Mark, MarkKind
-from drengine.model.outcome import KeyCount
-from drengine.model.records import RecordType
+from drengine.engine.state.records import RecordType
+from drengine.estate.consumers.key_state import Cause, KeyState
+from drengine.estate.recovery.outcome import KeyCount
+from drengine.recover.planner.compare_options import AssessedLoss
+from drengine.recover.planner.consumers_at_risk import ConsumersAtRisk, label_of
+from drengine.recover.planner.options import TRIAGE, AzureState
+from drengine.runbook.types.findings import block, warn
+from drengine.runbook.types.unsigned_values import Mark, MarkKind
+from drengine.runs.status.events import Event, condense_event
+from drengine.runs.status.result import RunResult
 
 __all__ = ["purged"]  # a fixture
 

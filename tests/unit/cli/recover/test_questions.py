@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from drengine.app.recover.questions import InputQuestion
 from drengine.cli.recover.operator import TerminalQuestions
+from drengine.recover.planner.questions import InputQuestion
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from drengine.app.recover.compare import OptionOutcome, UserSearch
-from drengine.app.recover.fill import PlanProposal
-from drengine.app.recover.options import CATCH_UP, TAKE_OVER, LostHsm, RecoveryOption
 from drengine.cli.recover.show import proposal_json, show_situation
-from drengine.model.cloud import HsmDeletion
+from drengine.estate.azure_resources import HsmDeletion
+from drengine.recover.planner.compare_options import OptionOutcome, UserSearch
+from drengine.recover.planner.fill_inputs import PlanProposal
+from drengine.recover.planner.options import CATCH_UP, TAKE_OVER, LostHsm, RecoveryOption
 
 BEGAN = "2026-12-01T02:00:00Z"
 LOST = LostHsm(

@@ -9,19 +9,19 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from drengine.app.incident import wrap_up
-from drengine.app.incident.session import RecoverySession, unfinished_incidents
-from drengine.app.kit import known
-from drengine.app.kit.find import knows_kit
-from drengine.app.recover.find_options import RecoverRequest
-from drengine.app.recover.next_action import NextAction
-from drengine.app.reporter import SILENT
-from drengine.app.runs.options import Outputs, Start
-from drengine.app.sign_in import SignIn
-from drengine.app.status.recoveries import IncidentRunKind, KnownRun
 from drengine.cli.progress import Progress
 from drengine.cli.recover.operator import TerminalOperator
-from drengine.errors import GuardError
+from drengine.common.errors import GuardError
+from drengine.host.reporter import SILENT
+from drengine.host.sign_in import SignIn
+from drengine.kit import known_kits
+from drengine.kit.find import knows_kit
+from drengine.recover.incident import wrap_up
+from drengine.recover.incident.next_action import NextAction
+from drengine.recover.incident.session import RecoverySession, unfinished_incidents
+from drengine.recover.planner.find_options import RecoverRequest
+from drengine.runs.drive.options import Outputs, Start
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
 
 DAY_MS = 86_400_000
 OPEN = KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "new", 1)
@@ -88,10 +88,10 @@ def test_a_later_kit_does_not_seal_an_unsigned_run_and_call_it_damaged(monkeypat
 def test_a_kit_that_was_opened_but_never_joined_is_known(monkeypatch, tmp_path):
     (tmp_path / "kits").mkdir()
     home = Mock(folder=tmp_path, lab=None)
-    kit = known.KnownKit(Mock(**{"content.is_lab": False}), "/kit", False, frozenset({"old"}))
-    monkeypatch.setattr(known, "known_kits", lambda _: [kit])
-    monkeypatch.setattr(known, "estate_hsms", lambda _: frozenset())
-    monkeypatch.setattr(known, "last_joined_address", lambda _: "")
+    kit = known_kits.KnownKit(Mock(**{"content.is_lab": False}), "/kit", False, frozenset({"old"}))
+    monkeypatch.setattr(known_kits, "known_kits", lambda _: [kit])
+    monkeypatch.setattr(known_kits, "estate_hsms", lambda _: frozenset())
+    monkeypatch.setattr(known_kits, "last_joined_address", lambda _: "")
     assert [knows_kit(home, hsm) for hsm in ("old", "", "other")] == [True, True, False]
 
 

@@ -1,0 +1,652 @@
+"""Compare the estate with its inventory, at the start and at the end of a follow-up run.
+
+At the start, the comparison plans the changes that the run or people will make. At the end, it
+shows whether the estate is as safe as it was before the loss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Any, Final, cast
+
+from drengine.actions.action import (
+    DiscoverySpec,
+    FactSpec,
+    PastRun,
+    ReadAction,
+    StepContext,
+    Verified,
+)
+from drengine.actions.consumers.compare_consumers import has_searched_everywhere
+from drengine.actions.consumers.remedy import IF_REFUSED
+from drengine.actions.follow_up.closing_backup import (
+    BACK_UP_SERVING,
+    INVENTORY_OF_SERVING,
+    why_not_current,
+)
+from drengine.actions.follow_up.compare_instances import with_validations
+from drengine.actions.follow_up.restore_resources import KINDS, survey_despite_outage
+from drengine.actions.follow_up.reverted_changes import KEY_VERSIONS, LOCAL_ROLES
+from drengine.actions.hsm.grants import planned_principals
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.lineage import earlier_inventory
+from drengine.actions.lookup.planned_backup import backup_taken_at
+from drengine.actions.shapes.follow_up_facts import ChangesToMake, WaivedItem
+from drengine.actions.shapes.plan import as_discovered
+from drengine.actions.shapes.recovery import (
+    AcceptedItem,
+    ChangedKinds,
+    EarlierLoss,
+    FollowedRecovery,
+    PlannedChange,
+    PlannedChanges,
+)
+from drengine.actions.sql.compare_settings import PROTECTOR_PATH
+from drengine.actions.task_outputs import task_outputs
+from drengine.common.errors import AzureError, InputError
+from drengine.common.gather import each
+from drengine.common.shell import command
+from drengine.engine.state.run import StepStatus
+from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.estate.azure_resources import HsmResource, find_named
+from drengine.estate.consumers.key_state import Cause, count_with_key
+from drengine.estate.document_shapes import FileInput
+from drengine.estate.recovery.follow_up import (
+    ACCEPTED_FACT,
+    CHANGES_FACT,
+    CONSUMERS,
+    FAILOVER_GROUPS,
+    PROTECTORS,
+    UNRECORDED,
+    accepted_ids,
+    item_id,
+    with_item_id,
+)
+from drengine.estate.recovery.missing_resources import Change, ConsumerChange, Next, join_commands
+from drengine.estate.recovery.outcome import CONSUMER_NAMES, SEARCHED_EVERYWHERE
+from drengine.runbook.suggest import did_you_mean
+from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
+from drengine.runbook.types.findings import format_count, format_names, ok, warn
+from drengine.runbook.types.known_inputs import KnownValues, as_names
+
+_RULE: Final = "protected"
+_ADMINISTRATOR: Final = "HSM administrator"
+_RESTORE_ACTION: Final = "hsm.restore"
+_ROLLBACK_ACTION: Final = "living.restore"
+_MAX_LISTED: Final = 200
+"""The number of missing items that are listed; a journal record has no room for thousands."""
+
+
+async def discover_recovery(ctx: StepContext) -> FollowedRecovery:
+    """Read the recovery that this follow-up run continues.
+
+    Raises:
+        InputError: the recovery was for another HSM, or its HSM is not listed as active now.
+    """
+    recovery = ctx.past_run(str(ctx.values["run"]))
+    name = str(ctx.values["hsm"])
+    recovered_with = recovery.state.first_record["inputs"]
+    run = recovery.state.run
+    if str(recovered_with["target_hsm"]).lower() != name.lower():
+        raise InputError(
+            f"run {run} recovered {recovered_with['target_hsm']}, not {name}; nothing was sent",
+            hint="Leave the input target_hsm out: it is taken from that run.",
+        )
+    hsm = await ctx.cloud.hsms.find(name)
+    if hsm is None or hsm.activation_status != "Active":
+        raise InputError(
+            f"{name}, which run {run} recovered, is not an active HSM now, or you may not read"
+            " it; nothing was sent",
+            hint=command("If it is lost again: drengine recover --hsm {}", name),
+        )
+    last_run = recovery
+    if ctx.values.get("follow_up"):
+        last_run = ctx.past_run(str(ctx.values["follow_up"]))
+    backup = last_run.by_action.get("recovery.backup")
+    backup_folder = ""
+    if backup and not backup.outputs.get("problem"):
+        backup_folder = str(backup.outputs.get("folder") or "")
+    tags = recovered_with.get("tags") or {}
+    content_at, principals = _read_recovery_plan(replace(ctx, plan=recovery.plan))
+    # Only a run that creates an HSM uploads a security domain; a failback may do either.
+    is_created = recovered_with.get("sd_file") and _ROLLBACK_ACTION not in recovery.by_action
+    return {
+        "run": str(run),
+        "incident_at": recovery.incident_at,
+        "earlier": [
+            _describe_loss(ctx, earlier) for earlier in as_names(ctx.values.get("earlier"))
+        ],
+        "hsm_id": hsm.id,
+        "lost_region": declared_region(recovery, (await ctx.cloud.hsms.listing()).entries),
+        "removed_tags": [tag for tag, value in tags.items() if value is None],
+        "sd_file": (recovered_with.get("sd_file") or {}).get("path", ""),
+        "backup": backup_folder,
+        "last_inventories": _list_last_inventories(ctx, recovery),
+        "content_at": content_at,
+        "principals": principals,
+        "first_administrators": sorted(map(str.lower, hsm.admins)) if is_created else [],
+    }
+
+
+def _read_recovery_plan(ctx: StepContext) -> tuple[str, list[str]]:
+    """Return the time of the backup that a recovery used, and its consumers' identities."""
+    try:
+        standby = ctx.plan.get("standby")
+        refreshed_at = standby["refreshed_at"] if standby else ""
+        return backup_taken_at(ctx) or refreshed_at, sorted(planned_principals(ctx))
+    except (AttributeError, KeyError, TypeError):
+        return "", []  # its runbook uses these names for discoveries of other sources
+
+
+def _list_last_inventories(ctx: StepContext, recovery: PastRun) -> list[FileInput]:
+    """Return the last inventory before each loss that a restore or a takeover has followed.
+
+    A rebuild is proved against the inventory nearest to its backup, which may not be the last. A
+    rollback is meant to undo the latest changes, so only its own inventory counts.
+    """
+    inputs = recovery.state.first_record["inputs"]
+    own = ctx.values.get("inventory") or inputs.get("inventory")
+    if _ROLLBACK_ACTION not in recovery.by_action:
+        own = ctx.values.get("last_inventory") or own
+    inventories = [own] if _has_restored(recovery) else []
+    earlier = filter(_has_restored, map(ctx.past_run, as_names(ctx.values.get("earlier"))))
+    inventories += [run.state.first_record["inputs"].get("inventory") for run in earlier]
+    return [file for file in inventories if file and earlier_inventory(ctx, file)]
+
+
+def _has_restored(recovery: PastRun) -> bool:
+    """Return whether the production HSM has its content from a backup, and not from the loss."""
+    inputs = recovery.state.first_record["inputs"]
+    source = str(inputs.get("source_hsm") or inputs["target_hsm"])
+    if source.lower() != str(inputs["target_hsm"]).lower():
+        return True
+    return not recovery.by_action.keys().isdisjoint((_RESTORE_ACTION, _ROLLBACK_ACTION))
+
+
+def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
+    """Return the region that a recovery treated as lost; empty if there is none."""
+    # That run's runbook may use these names for discoveries of other sources.
+    lost, declared = recovery.plan.get("lost"), recovery.plan.get("declared")
+    if isinstance(lost, Mapping) and lost.get("region"):
+        return lost["region"]
+    if isinstance(declared, Mapping) and "regions" in declared:
+        return declared["region"] or next(iter(declared["regions"]), "")
+    # The plans of earlier releases lack `region.declared`. There, the source's region counts as
+    # lost if the source HSM or some instances were written off.
+    inputs = recovery.state.first_record["inputs"]
+    source = find_named(hsms, str(inputs.get("source_hsm") or ""))
+    if source is None:
+        return ""
+    if inputs.get("written_off_instances"):
+        return source.all_regions[0]
+    if not inputs.get("written_off"):
+        return ""
+    # The plan has no lost region if instances there still worked.
+    consumers = recovery.plan.get("consumers")
+    if isinstance(consumers, Mapping) and "lost_region" in consumers:
+        return consumers["lost_region"] or ""
+    return source.all_regions[0]
+
+
+def _describe_loss(ctx: StepContext, recovery: str) -> EarlierLoss:
+    """Return the name and the inventory of the HSM that was lost before a recovery."""
+    inputs = ctx.past_run(recovery).state.first_record["inputs"]
+    lost = inputs.get("source_hsm") or inputs["target_hsm"]
+    return {"hsm": lost, "inventory": inputs.get("inventory")}
+
+
+async def discover_changes(ctx: StepContext) -> PlannedChanges:
+    """Compare the estate with the inventory, and list what the run and what people will change.
+
+    Raises:
+        InputError: `accept` has an id that no item has.
+    """
+    values: Any = ctx.values
+    planning_ctx = replace(
+        ctx, inputs=KnownValues(values["inputs"]), plan=as_discovered(KnownValues(values["plan"]))
+    )
+    results = await each(partial(survey_despite_outage, planning_ctx), KINDS)
+    surveys = dict(zip(KINDS, results, strict=True))
+    compared = [(name, change) for name in KINDS for change in surveys[name].changes]
+    waived_ids = accepted_ids(values.get("accept"))
+    not_comparable, _ = _find_unrecorded(planning_ctx)
+    accepted = _find_accepted_items(
+        waived_ids, [*compared, *not_comparable, _whole_comparison_as_done()]
+    )
+
+    by_run: list[PlannedChange] = []
+    by_people: list[PlannedChange] = []
+    for name, kind in KINDS.items():
+        for change in surveys[name].missing:
+            if item_id(name, change) in waived_ids:
+                continue
+            planned: PlannedChange = {
+                "kind": name,
+                "id": change.id,
+                "item": item_id(name, change),
+                "what": change.title,
+            }
+            if why := change.why or "; ".join(surveys[name].obstacles):
+                by_people.append({**planned, "why": why})
+            elif change.next is Next.PEOPLE or kind.has_own_gate:
+                continue
+            elif change.next is Next.DELETE:
+                by_run.append({**planned, "replaces": "yes"})
+            else:
+                by_run.append(planned)
+
+    if not any(planned["kind"] == "regions" for planned in by_run):
+        waiting = _find_waiting_for_region(by_run, compared)
+        by_run = [planned for planned in by_run if planned not in waiting]
+        by_people += [{**planned, "why": "this run doesn't add that region"} for planned in waiting]
+    kinds = {name: any(planned["kind"] == name for planned in by_run) for name in KINDS}
+    unsigned_parties = ctx.signed.unsigned_parties(
+        change for name in KINDS for change in surveys[name].missing
+    )
+    changes: PlannedChanges = {
+        "by_run": by_run,
+        "by_people": by_people,
+        "accepted": accepted,
+        "kinds": cast("ChangedKinds", kinds),
+    }
+    if unsigned_parties:
+        changes["new"] = unsigned_parties["new"]
+    return changes
+
+
+def _find_accepted_items(
+    ids: set[str], compared: Sequence[tuple[str, Change]]
+) -> list[AcceptedItem]:
+    """Describe the items that a person accepts as missing by their ids, if they are missing now.
+
+    `compared` has pairs of a kind of resource and a change.
+
+    Raises:
+        InputError: one of the ids belongs to no item, whether missing or in place.
+    """
+    unlisted = ids - {item_id(kind, change) for kind, change in compared}
+    # A role or key that has come back is no item any more once it is corrected.
+    unknown = sorted(name for name in unlisted if not name.startswith((LOCAL_ROLES, KEY_VERSIONS)))
+    if unknown:
+        missing = [
+            item_id(kind, change) for kind, change in compared if change.next is not Next.NOTHING
+        ]
+        raise InputError(
+            f"accept_missing: no item has the id {format_names(unknown)}"
+            f"{did_you_mean(unknown[0], missing)}; nothing was sent",
+            hint="Copy the id from the gate approve-changes. A plan of mhsm-protect-again without"
+            " accept_missing lists the ids, too.",
+        )
+    return [
+        {
+            "id": item_id(kind, change),
+            "kind": kind,
+            "what": f"{change.title} ({change.why})" if change.why else change.title,
+            "resource": change.id,
+        }
+        for kind, change in compared
+        if item_id(kind, change) in ids and change.next is not Next.NOTHING
+    ]
+
+
+def _find_waiting_for_region(
+    planned: Sequence[PlannedChange], compared: Sequence[tuple[str, Change]]
+) -> list[PlannedChange]:
+    """Return the planned switches of consumers that need the second region first."""
+    waiting = {
+        item_id(kind, change)
+        for kind, change in compared
+        if kind == CONSUMERS and change.next is Next.LATER
+    }
+    return [planned_change for planned_change in planned if planned_change["item"] in waiting]
+
+
+async def observe_changes(ctx: StepContext) -> ChangesToMake:
+    """List what the run will restore or replace, and what it leaves to people, from the plan."""
+    planned = ctx.plan["changes"]
+    changes = []
+    for change in planned["by_run"]:
+        verb = "replace" if change.get("replaces") else "restore"
+        changes.append(with_item_id(f"{verb} {change['what']}", change))
+    manual = [
+        f"{with_item_id(change['what'], change)}: {change['why']}"
+        for change in planned["by_people"]
+    ]
+    facts: ChangesToMake = {
+        "hsm": ctx.inputs["target_hsm"],
+        "changes": changes,
+        "left_to_people": manual,
+    }
+    if "new" in planned:
+        facts["new"] = planned["new"]
+    return facts
+
+
+async def observe_accepted(ctx: StepContext) -> list[WaivedItem]:
+    """List the items that the plan accepts as missing; they don't count against the protection."""
+    planned = ctx.plan["changes"]
+    return [
+        {"item": waiver["what"], "resource": waiver["resource"]} for waiver in planned["accepted"]
+    ]
+
+
+class ProveProtection(ReadAction):
+    """Read every recorded resource again. What is missing is a manual task, and no failure."""
+
+    async def verify(self, ctx: StepContext) -> Verified:
+        """Report whether the estate is protected as before the loss; warn if it is not.
+
+        It is protected if no recorded resource is missing, and the run has a current backup and a
+        new inventory. Stopped consumers and accepted items don't count. The outputs list what is
+        missing, with a manual task for each item.
+        """
+        recovery = ctx.plan["recovery"]
+        by_kind = await each(lambda kind: _compare_kind(ctx, kind), KINDS)
+        compared = [*chain.from_iterable(by_kind)]
+        lacking = [(kind, change) for kind, change in compared if change.next is not Next.NOTHING]
+        not_comparable, unrecorded = _find_unrecorded(ctx)
+        not_checked = [f"The inventory doesn't record {KINDS[kind].title}." for kind in unrecorded]
+
+        # A consumer that is stopped on purpose stays a task, and doesn't count against the result.
+        stopped = [(kind, change) for kind, change in lacking if _is_stopped(change)]
+        not_checked += [f"{change.title}, because it is stopped." for _, change in stopped]
+        lacking = [(kind, change) for kind, change in lacking if not _is_stopped(change)]
+        lacking += not_comparable
+        not_checked += [
+            f"{change.title}, because {change.why}."
+            for _, change in compared
+            if not change.is_counted
+        ]
+
+        # An item that the plan accepts as missing doesn't count either.
+        acceptable_ids = {item_id(kind, change) for kind, change in lacking}
+        planned = ctx.plan.get("changes")
+        waivers = planned.get("accepted", []) if planned else []
+        accepted = {waiver["id"]: waiver for waiver in waivers if waiver["id"] in acceptable_ids}
+        lacking = [
+            (kind, change) for kind, change in lacking if item_id(kind, change) not in accepted
+        ]
+
+        lacking = [*await _missing_backup_and_inventory(ctx, recovery["backup"]), *lacking]
+        if len(lacking) > _MAX_LISTED:
+            title = format_count(len(lacking) - _MAX_LISTED, "further item")
+            lacking[_MAX_LISTED:] = [("more", _manual_task(title, "the next run lists them"))]
+        missing = [_missing_item(kind, change, acceptable_ids) for kind, change in lacking]
+        tasks = [_restore_task(kind, change) for kind, change in (*lacking, *stopped)]
+        outputs = {
+            "protected": not missing,
+            "missing": missing,
+            "accepted": [*accepted.values()],
+            "not_checked": not_checked,
+            UNRECORDED: unrecorded,
+            # The recovery's own tasks about these kinds leave the checklist.
+            "compared": [*dict.fromkeys(kind for kind, change in compared if change.id)],
+            "databases": _count_databases(compared),
+            "consumers": _count_consumers(compared),
+            CONSUMER_NAMES: _name_consumers_without_key(compared),
+            SEARCHED_EVERYWHERE: has_searched_everywhere(
+                change for kind, change in compared if kind == CONSUMERS
+            ),
+            "recovery": recovery["run"],
+            "incident_at": recovery["incident_at"],
+            **task_outputs(ctx, tasks),
+        }
+        if not missing:
+            text = f"{ctx.target.name} is protected as before"
+            if accepted:
+                text += f", except for {format_count(len(accepted), 'accepted item')}"
+            return Verified((ok(_RULE, text),), outputs)
+        text = f"not protected; missing: {format_names([change.title for _, change in lacking])}"
+        return Verified((warn(_RULE, text, "The manual tasks have the commands."),), outputs)
+
+    def manual(self, ctx: StepContext) -> str:
+        return command(
+            "drengine inventory --hsm {} --out now.json   # and compare", ctx.target.name
+        )
+
+
+def _manual_task(title: str, why: str, *commands: str) -> Change:
+    return Change("", title, _ADMINISTRATOR, Next.PEOPLE, commands=commands, why=why)
+
+
+async def _compare_kind(ctx: StepContext, kind: str) -> list[tuple[str, Change]]:
+    """Compare the resources of one kind with Azure, and return a (kind, change) pair for each.
+
+    If a read fails, the only change is a manual task, unless the error is transient: that is
+    raised.
+    """
+    try:
+        resources = await survey_despite_outage(ctx, kind)
+        why = "; ".join(resources.obstacles)
+        changes = [replace(change, why=change.why or why) for change in resources.changes]
+        if kind == PROTECTORS:
+            changes = await with_validations(ctx, changes)
+    except AzureError as error:
+        if error.transient:
+            raise
+        changes = [_manual_task(KINDS[kind].title, f"can't be read: {error.message}")]
+    return [(kind, change) for change in changes]
+
+
+def _count_databases(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
+    """Return how many of the compared databases are `online`, and their `total`."""
+    databases = [
+        change
+        for kind, change in compared
+        if kind == FAILOVER_GROUPS and "/databases/" in change.id and change.is_counted
+    ]
+    return {
+        "online": sum(change.next is Next.NOTHING for change in databases),
+        "total": len(databases),
+    }
+
+
+def _count_consumers(compared: Sequence[tuple[str, Change]]) -> dict[str, int]:
+    """Count the running consumers, managed instances included, and those that have their key."""
+    states = (change.state for _, change in compared if isinstance(change, ConsumerChange))
+    with_key, total = count_with_key(states)
+    return {"with_key": with_key, "total": total}
+
+
+def _name_consumers_without_key(compared: Sequence[tuple[str, Change]]) -> dict[str, list[str]]:
+    """Return the names of the counted consumers that may lack their key, by their `HasKey`."""
+    names: dict[str, list[str]] = {}
+    for _, change in compared:
+        if isinstance(change, ConsumerChange) and change.state.may_lack_key:
+            name = short_name(change.id.removesuffix(PROTECTOR_PATH))
+            names.setdefault(str(change.state.answer), []).append(name)
+    return names
+
+
+def _is_stopped(change: Change) -> bool:
+    return isinstance(change, ConsumerChange) and change.state.cause is Cause.STOPPED
+
+
+def _describe_missing(change: Change) -> str:
+    """Return a missing item's title and why it is missing; for a consumer, also what would help."""
+    remarks = [change.why]
+    if isinstance(change, ConsumerChange):
+        # A consumer on the lost HSM has neither command nor advice if its switch has failed.
+        # The same switch isn't advised again.
+        has_failed = change.state.cause is Cause.ON_LOST_HSM and not change.commands
+        advice = change.advice or (IF_REFUSED if has_failed else "")
+        remarks = [change.why or change.state.reason, advice]
+    why = "; ".join(filter(None, remarks))
+    if "(" in why:  # such as around the second command for a stopped instance
+        return f"{change.title}: {why}"
+    return f"{change.title} ({why})" if why else change.title
+
+
+def _restore_task(kind: str, change: Change) -> ManualTask:
+    """Return the manual task for a missing item; by default, that is to restore it."""
+    commands = join_commands([change])
+    restore = ManualTask("", change.team, f"restore {_describe_missing(change)}", commands)
+    return replace(
+        change.task or restore,
+        # Without a resource, there is something to create, or else something to compare.
+        id=task_id("restore", kind, change.id or bool(commands)),
+        kinds=(kind,),
+        resource=change.id,
+        repeats_switch=isinstance(change, ConsumerChange) and change.has_failed_switch,
+    )
+
+
+async def _missing_backup_and_inventory(
+    ctx: StepContext, earlier_backup: str
+) -> list[tuple[str, Change]]:
+    """Return a task if the run has no current backup, and another if it has no new inventory.
+
+    Each comes as a pair of "backup" or "inventory" and the task. Unlike other items, these can't be
+    accepted as missing.
+
+    Parameters:
+        earlier_backup: the folder of an earlier run's backup, which this run may have reused.
+    """
+    tasks = []
+    for kind, action, output in (
+        ("backup", BACK_UP_SERVING, "folder"),
+        ("inventory", INVENTORY_OF_SERVING, "sha256"),
+    ):
+        step = ctx.by_action.get(action.spec.name)
+        outputs = step.outputs if step and step.status is StepStatus.SUCCEEDED else {}
+        reference = str(outputs.get(output) or "")
+        if outputs.get("problem"):
+            why = str(outputs["problem"])
+        elif not reference:
+            why = "none was taken"
+        elif kind == "backup":  # a seeding can have taken days since
+            why = await why_not_current(ctx, reference, is_own=reference != earlier_backup)
+        else:
+            why = ""
+        if why:
+            title = f"a new {kind} of {ctx.target.name}"
+            tasks.append((kind, _manual_task(title, why, action.manual(ctx))))
+    return tasks
+
+
+def _manual_comparison(title: str, subject: str, why: str) -> Change:
+    """Return the manual task of comparing `subject`. The item's id is derived from `title`."""
+    task = ManualTask("", _ADMINISTRATOR, f"compare {subject} with your own records, because {why}")
+    item = _manual_task(title, f"{why}, so compare {subject} with your own records")
+    return replace(item, task=task)
+
+
+def _whole_comparison(why: str) -> Change:
+    """Return the manual task of comparing the whole estate, for a run that has no inventory."""
+    return _manual_comparison("a comparison with the earlier estate", "the estate", why)
+
+
+def _whole_comparison_as_done() -> tuple[str, Change]:
+    """Return the kind and the item that stand for a missing inventory, as needing nothing.
+
+    This keeps the item's id valid in `accept_missing` after an inventory has been found.
+    """
+    return "inventory", replace(_whole_comparison(""), next=Next.NOTHING)
+
+
+def _find_unrecorded(ctx: StepContext) -> tuple[list[tuple[str, Change]], list[str]]:
+    """Return what the inventory doesn't record, and so can't be compared.
+
+    Returns:
+        The items that count as missing, each with its kind, and the kinds that don't count.
+    """
+    inventory = inventory_if_any(ctx)
+    if not inventory:
+        why = "no inventory from before the loss was found"
+        return [("inventory", _whole_comparison(why))], []
+    missing, unrecorded = [], []
+    if missed := inventory.get("missed_losses"):
+        why = f"no inventory from before the loss that {format_names(missed)} recovered was found"
+        missing.append(("inventory", _whole_comparison(why)))
+    for name, kind in KINDS.items():
+        if not kind.member or inventory.get(kind.member) is not None:
+            continue
+        # An inventory has null where it could not read, and no such member if it is older.
+        if kind.member in inventory and not kind.is_often_unread:
+            title, why = f"a comparison of {kind.title}", "the inventory could not read them"
+            missing.append((name, _manual_comparison(title, kind.title, why)))
+        else:
+            unrecorded.append(name)
+    return missing, unrecorded
+
+
+def _missing_item(kind: str, change: Change, acceptable: Collection[str]) -> dict[str, str]:
+    """Describe a missing item for the step's outputs; its `id` is empty unless in `acceptable`."""
+    missing_id = item_id(kind, change)
+    return {
+        "kind": kind,
+        "what": _describe_missing(change),
+        "command": join_commands([change]),
+        "id": missing_id if missing_id in acceptable else "",
+    }
+
+
+PROVE_PROTECTION: Final = ProveProtection(
+    ActionSpec(
+        name="proof.protection",
+        title="Compare the estate with its inventory",
+        outputs=(
+            "protected",
+            "missing",
+            "accepted",
+            "not_checked",
+            "compared",
+            "databases",
+            "consumers",
+            "recovery",
+            "incident_at",
+        ),
+        repeat=Repeat.READ,
+        settle_ms=300_000,
+        expected_ms=30_000,
+        needs=Needs(("recovery.inspect", "target_hsm")),
+        reads=(
+            "container_url",
+            "estate.changes",
+            "hsm.network",
+            "inventory",
+            "storage_sas",
+            "target_container_url",
+        ),
+    )
+)
+
+ACTIONS: Final = (PROVE_PROTECTION,)
+
+
+FACTS: Final = (
+    FactSpec(ACCEPTED_FACT, observe_accepted, needs=Needs(("estate.changes",))),
+    FactSpec(CHANGES_FACT, observe_changes, needs=Needs(("estate.changes", "target_hsm"))),
+)
+
+DISCOVERIES: Final = (
+    DiscoverySpec(
+        "recovery.inspect",
+        discover_recovery,
+        (
+            Parameter("run", "id of the recovery", type="string"),
+            Parameter("hsm", "name of the production HSM", type="string"),
+            Parameter("follow_up", "the last run that followed it", required=False, type="string"),
+            Parameter(
+                "earlier", "unprotected recoveries before it", required=False, type="string_list"
+            ),
+            Parameter("inventory", "from before the loss", required=False, type="object"),
+            Parameter("last_inventory", "a later one, if any", required=False, type="object"),
+        ),
+    ),
+    DiscoverySpec(
+        "estate.changes",
+        discover_changes,
+        (
+            Parameter("inputs", "the inputs that the comparisons read", type="object"),
+            Parameter("plan", "the discoveries that they read", type="object"),
+            Parameter(
+                "accept", "ids of items that may stay missing", required=False, type="string_list"
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,472 @@
+"""Check the managed instances after a recovery: their protectors, groups and databases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from drengine.actions.action import StepContext
+from drengine.actions.consumers.has_key import KeyStateReader
+from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.follow_up.plan_reseed import (
+    DATABASE_OWNER,
+    add_regions,
+    due_groups,
+    endpoint_obstacles,
+    recorded_instances,
+    with_swapped_roles,
+)
+from drengine.actions.follow_up.reseed import find_refusals
+from drengine.actions.hsm.grants import grant_command
+from drengine.actions.key_use.instances import SECONDARY, is_among, is_stopped_now, short_name
+from drengine.actions.key_use.stopped_instances import instance_as_consumer
+from drengine.actions.lookup.inventory import inventory_if_any
+from drengine.actions.lookup.lineage import earlier_inventory, lost_hsms
+from drengine.actions.lookup.target import key_parts, kid_on
+from drengine.actions.lookup.target_keys import IF_KEY_IS_MISSING, describe_missing_version
+from drengine.actions.rules.drop_copies import format_reasons
+from drengine.actions.sql.compare_settings import (
+    PROTECTOR_PATH,
+    TEAM,
+    added_instances,
+    compare_each_instance,
+    group_members,
+    recorded_group_views,
+    set_protector_command,
+)
+from drengine.actions.sql.lost_copies import (
+    Pair,
+    PairState,
+    create_command,
+    find_obstacles,
+    link_command,
+    list_command,
+    read_pair,
+    reseed_commands,
+)
+from drengine.actions.sql.out_of_service import why_out_of_service
+from drengine.actions.sql.validate_keys import validate_protectors
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.common.ids import group_of, is_same_id
+from drengine.common.shell import command
+from drengine.engine.state.tasks import ManualTask
+from drengine.estate.azure_resources import Database
+from drengine.estate.consumers.database_status import NOT_LISTED, is_inaccessible, is_online
+from drengine.estate.consumers.geo_restore import keeps_backups_in_region
+from drengine.estate.consumers.key_state import Cause, KeyState, apply_validation
+from drengine.estate.consumers.key_validation import advise_on_failure
+from drengine.estate.differences.serving import Replication, judge_replication, worst_state
+from drengine.estate.inventory import InstanceEntry, objects_in
+from drengine.estate.recovery.missing_resources import Change, ConsumerChange, Next
+
+_WRITTEN_OFF: Final = "the recovery wrote its instance off"
+
+
+async def instance_key_changes(ctx: StepContext) -> list[Change]:
+    """Check the TDE protector of each managed instance that used a lost or the production HSM.
+
+    Each change says whether the instance has its key from the production HSM, or what people must
+    do about it. Nothing is sent.
+
+    Raises:
+        AzureError: transient; the network or throttling kept an instance from being read.
+    """
+    reader = KeyStateReader.of_step(ctx, *lost_hsms(ctx))
+    compare = partial(_compare_protector, reader)
+    changes = await compare_each_instance(ctx, "TDE protector", compare, await added_instances(ctx))
+    reader.raise_if_transient()
+    return changes
+
+
+async def with_validations(ctx: StepContext, changes: Sequence[Change]) -> list[Change]:
+    """Let the instances that seem to have their key try it; one that fails is a manual task.
+
+    Nothing else shows that an instance is cut off from its HSM.
+
+    Parameters:
+        changes: the result of `instance_key_changes`.
+    """
+    protectors = {
+        change.id.removesuffix(PROTECTOR_PATH): change.state.key_uri
+        for change in changes
+        if isinstance(change, ConsumerChange) and change.state.has_key
+    }
+    validations = await validate_protectors(ctx.cloud, protectors, ctx.run_class)
+    validated = []
+    for change in changes:
+        validation = validations.get(change.id.removesuffix(PROTECTOR_PATH))
+        if validation is None or not validation.failure or not isinstance(change, ConsumerChange):
+            validated.append(change)
+            continue
+        state = apply_validation(change.state, validation)
+        advice = advise_on_failure(validation.failure, ctx.target.host)
+        validated.append(
+            replace(change, state=state, next=Next.PEOPLE, why=state.reason, advice=advice)
+        )
+    return validated
+
+
+async def _compare_protector(
+    reader: KeyStateReader, ctx: StepContext, recorded: InstanceEntry
+) -> list[Change]:
+    """Return a list with one change that says whether an instance can use its TDE protector.
+
+    The list is empty if the recorded protector was on neither a lost nor the production HSM. A
+    problem is a manual task, with commands where they are known. An instance that was declared
+    lost, or that has inaccessible databases, gets `Next.NOTHING` because `group_changes` reports
+    it.
+    """
+    protector = recorded.get("protector")
+    uri = str(protector.get("uri")) if isinstance(protector, dict) else ""
+    is_consumer = any(hsm.holds(uri) for hsm in (*lost_hsms(ctx), ctx.target))
+    if uri and not is_consumer:
+        return []
+    instance = str(recorded["id"])
+    title = f"the TDE protector of {short_name(instance)}"
+    if await is_still_written_off(ctx, instance):
+        # No command reaches it, and Azure shows only its last known state. The comparison of the
+        # failover groups lists the instance itself, with its remedy.
+        lost_state = KeyState(Cause.ON_LOST_HSM, "the recovery wrote the instance off")
+        return [
+            ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=lost_state)
+        ]
+    if not is_consumer:
+        return []
+    was_secondary = _was_secondary(ctx, instance)
+    state = await reader.read_instance_by_id(instance, lambda _database: was_secondary)
+
+    change = ConsumerChange(instance + PROTECTOR_PATH, title, TEAM, Next.NOTHING, state=state)
+    # The comparison of the failover groups lists each inaccessible database, with its remedy.
+    if state.has_key or state.cause is Cause.INACCESSIBLE:
+        return [change]
+    if state.cause in (Cause.STOPPED, Cause.KEY_UNUSABLE, Cause.NO_ROLE):
+        principals = tuple(recorded.get("principals") or ())
+        consumer = replace(instance_as_consumer(instance, uri), principals=principals)
+        remedy = find_remedy(consumer, state, ctx.target, ctx.where.subscription)
+        task = replace(change, next=Next.PEOPLE, why=state.reason, advice=remedy.advice)
+        return [replace(task, commands=(remedy.command,))]
+    if state.cause not in (Cause.ON_LOST_HSM, Cause.ELSEWHERE):
+        return [replace(change, next=Next.PEOPLE, why=state.reason)]
+    # On a source HSM that still exists, the key may have been rotated since the inventory.
+    kid = kid_on(state.key_uri if ctx.source.holds(state.key_uri) else uri, ctx.target.host)
+    missing = await describe_missing_version(ctx, kid, ctx.target)
+    if missing and state.cause is Cause.ON_LOST_HSM:
+        why = f"{state.reason}, and {missing}"
+        return [replace(change, next=Next.PEOPLE, why=why, advice=IF_KEY_IS_MISSING)]
+    links = [link_command(member, kid) for member in group_members(ctx, instance)]
+    commands = (*links, set_protector_command(instance, kid, rotates=False))
+    return [replace(change, next=Next.PEOPLE, why=state.reason, commands=commands)]
+
+
+def _was_secondary(ctx: StepContext, instance: str) -> bool:
+    """Whether an instance was a secondary, by the inventory or else by what the recovery saw."""
+    views = recorded_group_views(ctx, instance)
+    secondaries = [str(group.get("secondary")) for group in views if group.get("role") != SECONDARY]
+    plan = ctx.plan.get("reseed")
+    if plan and not views:
+        secondaries = [Pair.from_json(group).secondary for group in plan["recorded"]]
+    return any(is_same_id(secondary, instance) for secondary in secondaries)
+
+
+async def group_changes(ctx: StepContext) -> list[Change]:
+    """Compare each recorded failover group with Azure, and check every database, also new ones.
+
+    The result also has a manual task for each instance outside a failover group that a recovery has
+    declared lost.
+    """
+    plan = ctx.plan["reseed"]
+    pairs = [Pair.from_json(group) for group in plan["recorded"]]
+    groups = await each(partial(_group_change, ctx), pairs)
+    reseeded = {pair.copy_id(name).lower() for pair in due_groups(ctx) for name in pair.copies}
+    instances = [*recorded_instances(inventory_if_any(ctx)), *await added_instances(ctx)]
+    lost_instance_ids = [
+        instance["id"] for instance in instances if await is_still_written_off(ctx, instance["id"])
+    ]
+    instances = [
+        _as_last_recorded(ctx, instance) if instance["id"] in lost_instance_ids else instance
+        for instance in instances
+    ]
+    databases = await each(
+        lambda instance: _database_changes(ctx, instance, lost_instance_ids, reseeded), instances
+    )
+    paired = {member.lower() for pair in pairs for member in (pair.primary, pair.secondary)}
+    standalone = [
+        _lost_instance(ctx, instance)
+        for instance in instances
+        if instance["id"] in lost_instance_ids and instance["id"].lower() not in paired
+    ]
+    return [*groups, *standalone, *chain.from_iterable(databases)]
+
+
+def _as_last_recorded(ctx: StepContext, lost: InstanceEntry) -> InstanceEntry:
+    """Return a lost instance with its databases and keys. Inventories since its loss lack it."""
+    recovery = ctx.plan.get("recovery")
+    if "databases" in lost or not recovery:
+        return lost
+    for loss in recovery.get("earlier") or ():
+        for recorded in recorded_instances(earlier_inventory(ctx, loss["inventory"])):
+            if is_same_id(recorded["id"], lost["id"]):
+                return {**recorded, "id": lost["id"]}
+    return lost
+
+
+def _written_off_instances(ctx: StepContext) -> list[str]:
+    """Return the names or ids of the instances that the recoveries declared lost ("wrote off")."""
+    return list(ctx.plan["reseed"]["written_off"])
+
+
+async def is_still_written_off(ctx: StepContext, instance: str) -> bool:
+    """Return whether a recovery declared an instance lost, and nothing shows it is online again.
+
+    Azure lists the last known state of a lost region's instances. Only a failover group that is in
+    sync shows that such an instance is online.
+    """
+    plan = ctx.plan.get("reseed")
+    if not plan or not is_among(instance, plan.get("written_off", [])):
+        return False
+    for pair in map(Pair.from_json, plan["recorded"]):
+        is_member = any(is_same_id(instance, member) for member in (pair.primary, pair.secondary))
+        if is_member and (await _group_change(ctx, pair)).next is Next.NOTHING:
+            return False
+    return True
+
+
+def _lost_instance(ctx: StepContext, recorded: InstanceEntry) -> Change:
+    """Return the manual task of rebuilding a lost instance that is in no failover group.
+
+    A geo-restore needs every key version of the backup chain, not only the last protector.
+    """
+    instance = str(recorded["id"])
+    change = Change(instance, f"the instance {short_name(instance)}", DATABASE_OWNER, Next.PEOPLE)
+    why = "the recovery wrote it off, and it has no partner"
+    if keeps_backups_in_region(recorded):
+        why += (
+            f". Its backups never left its region (redundancy {recorded['backup_redundancy']}), so"
+            " its databases are unavailable until that region returns"
+        )
+        return replace(change, why=why)
+    why += (
+        ". If its region returns, start it if it is stopped, and run drengine recover. Otherwise"
+        " create a new instance with a managed identity (az sql mi create), give that identity its"
+        " role and link every key version with these commands, and geo-restore each database there"
+        " (az sql midb recover)"
+    )
+    recovery = ctx.plan.get("recovery")
+    if recovery and recovery.get("earlier"):  # `recover` asks only about the last recovery
+        why += ". If recover offers no switch for the returned instance, use sqlmi-repoint"
+    uris = [(recorded.get("protector") or {}).get("uri") or ""]
+    uris += [key.get("uri") or "" for key in objects_in(recorded.get("keys"))]
+    hsms = (*lost_hsms(ctx), ctx.target)
+    own_uris = [uri for uri in uris if any(hsm.holds(uri) for hsm in hsms) and "/keys/" in uri]
+    kids = dict.fromkeys(kid_on(uri, ctx.target.host) for uri in own_uris)
+    scopes = dict.fromkeys(f"/keys/{key_parts(kid)[0]}" for kid in kids)
+    list_backups = "az sql recoverable-midb list -g {} --instance-name {}"
+    commands = (
+        command(list_backups, group_of(instance), short_name(instance)),
+        *(grant_command(ctx.target.name, "NEW_PRINCIPAL_ID", scope) for scope in scopes),
+        *(command("az sql mi key create -g GROUP --mi NEW_INSTANCE -k {}", kid) for kid in kids),
+    )
+    return replace(change, commands=commands, why=why)
+
+
+async def _group_change(ctx: StepContext, pair: Pair) -> Change:
+    """Compare a failover group with Azure. A group that can't be read is a manual task."""
+    group_id = f"{group_of(pair.primary)}/{pair.group}"  # its real id needs its region
+    title = f"the failover group {pair.group}"
+    try:
+        if not pair.location:
+            pair = await add_regions(ctx, pair)
+        group_id = pair.id
+        pair_state = await read_pair(ctx, pair)
+        next_step, why, commands = await _decide_group_change(ctx, pair, pair_state)
+    except AzureError as error:
+        next_step = Next.PEOPLE
+        why = pair.why or f"it can't be read: {error.message}"
+        commands = (list_command(pair.primary), list_command(pair.secondary))
+    return Change(group_id, title, DATABASE_OWNER, next_step, commands=commands, why=why)
+
+
+async def _decide_group_change(
+    ctx: StepContext, pair: Pair, seen: PairState
+) -> tuple[Next, str, tuple[str, ...]]:
+    """Return what a failover group needs next, the reason, and the commands for a person.
+
+    It needs nothing if it is in sync and has the recorded policy and, unless it has failed over, a
+    copy of every database. One that is still seeding is waited for. One that is gone or has
+    inaccessible secondary databases is left to `_decide_broken_group_change`. Anything else is a
+    manual task.
+
+    Parameters:
+        seen: what Azure shows of the pair now. Either instance may be the primary.
+    """
+    views = [group for group in seen.groups if pair.is_group(group)]
+    lost_copies = [copy.name for copy in seen.replicas.values() if is_inaccessible(copy.status)]
+    if not views or lost_copies:
+        return await _decide_broken_group_change(ctx, pair, seen, lost_copies, exists=bool(views))
+    text = "az sql instance-failover-group show -g {} -l {} -n {}"
+    show = (command(text, group_of(pair.primary), pair.location, pair.group),)
+    replication = judge_replication(view.state for view in views)
+    if replication is Replication.SEEDING:
+        return Next.WAIT, "it is still seeding", show
+    if replication is not Replication.IN_SYNC:
+        state = worst_state([view.state for view in views]) or "unknown"
+        return Next.PEOPLE, "; ".join(filter(None, (f"its state is {state}", pair.why))), show
+    if seen.has_failed_over:
+        pair = with_swapped_roles(pair)
+    elif absent := sorted(seen.to_seed - seen.replicas.keys()):
+        commands = show if seen.replicas else reseed_commands(pair, seen, ())
+        return Next.PEOPLE, f"its secondary has no copy of {absent[0]}", commands
+    if any(
+        views[0].policy.get(part) != recorded_value for part, recorded_value in pair.policy.items()
+    ):
+        return Next.PEOPLE, "its policy differs from the inventory's", (create_command(pair),)
+    return Next.NOTHING, "", ()
+
+
+async def _decide_broken_group_change(
+    ctx: StepContext, pair: Pair, seen: PairState, lost_copies: Sequence[str], *, exists: bool
+) -> tuple[Next, str, tuple[str, ...]]:
+    """Return the next step, reason and commands for a group that is gone or must be reseeded.
+
+    The step is `Next.LATER` if this run reseeds the group and nothing forbids that now. Otherwise
+    it is a manual task, whose reason names the obstacles.
+
+    Parameters:
+        lost_copies: the names of the inaccessible databases on the secondary.
+        exists: whether the failover group still exists.
+    """
+    blockers = await find_obstacles(ctx, replace(pair, copies=lost_copies), seen)
+    if not blockers and any(due.name == pair.name for due in due_groups(ctx)):
+        return Next.LATER, "", reseed_commands(pair, seen, blockers)  # this run reseeds it
+
+    why = "its secondary has inaccessible databases" if exists else "it does not exist"
+    if any(
+        is_among(member, _written_off_instances(ctx)) for member in (pair.primary, pair.secondary)
+    ):
+        lists = list_command(pair.primary), list_command(pair.secondary)
+        return Next.PEOPLE, f"{why}; {pair.why}", lists
+    if not any(blocker.endangers for blocker in blockers):
+        blockers += await find_refusals(ctx, replace(pair, copies=lost_copies, replaces=exists))
+        blockers += await endpoint_obstacles(ctx, pair)
+    if reason := format_reasons(blockers) or pair.why:
+        why += f", and drengine does not reseed it, because {reason}"
+    return Next.PEOPLE, why, reseed_commands(pair, seen, blockers)
+
+
+async def _database_changes(
+    ctx: StepContext, recorded: InstanceEntry, written_off: Sequence[str], reseeded: set[str]
+) -> list[Change]:
+    """Return a change for each recorded or listed database of an instance; each must be online.
+
+    A database that isn't online is a manual task, unless this run reseeds it or it was already out
+    of service before the loss. The result is empty for a stopped instance, and a single task if the
+    list can't be read and no database is recorded.
+
+    Parameters:
+        written_off: the instances that were declared lost. Their databases aren't read, and count
+            as not online.
+        reseeded: the ids of the secondary databases that this run replaces, in lower case.
+    """
+    instance = str(recorded["id"])
+    names = {
+        str(database.get("name")).lower(): database.get("name")
+        for database in objects_in(recorded.get("databases"))
+    }
+    present: dict[str, Database] = {}
+    why_unread = ""
+    is_written_off = is_among(instance, written_off)
+    if is_written_off:
+        why_unread = _WRITTEN_OFF
+    else:
+        try:
+            for listed in await ctx.cloud.sql.databases(instance):
+                present[listed.name.lower()] = listed
+                names.setdefault(listed.name.lower(), listed.name)
+        except AzureError as error:
+            why_unread = error.message
+
+    are_online = not why_unread and all(is_online(listed.status) for listed in present.values())
+    if not are_online and not is_written_off:
+        if await is_stopped_now(ctx.cloud, instance):
+            return []  # the comparison of its protector names it
+        if not names:
+            title = f"the databases of {short_name(instance)}"
+            return [Change(instance, title, DATABASE_OWNER, Next.PEOPLE, why=why_unread)]
+
+    partner = _find_working_partner(ctx, instance, written_off) if is_written_off else ""
+    on_partner = await _list_online_databases(ctx, partner) if partner else set()
+
+    changes = []
+    for name in map(str, names.values()):
+        database = present.get(name.lower()) or Database(name, NOT_LISTED)
+        status = database.status
+        title = f"the database {short_name(instance)}/{name}"
+        change = Change(f"{instance}/databases/{name}", title, DATABASE_OWNER, Next.NOTHING)
+        if why := why_out_of_service(ctx, instance, database):
+            change = replace(change, why=f"it is {status}, and {why}", is_counted=False)
+        elif name.lower() in on_partner:
+            change = _as_lost_copy(change, name, instance, partner)
+        elif is_written_off and not partner:
+            commands = _geo_restore_commands(recorded, name)
+            change = replace(change, next=Next.PEOPLE, why=_WRITTEN_OFF, commands=commands)
+        elif not is_online(status):
+            change = replace(change, commands=(list_command(instance),))
+            if change.id.lower() in reseeded:
+                change = replace(change, next=Next.LATER)
+            else:
+                change = replace(change, next=Next.PEOPLE, why=why_unread or f"it is {status}")
+        changes.append(change)
+    return changes
+
+
+def _geo_restore_commands(instance: InstanceEntry, database: str) -> tuple[str, ...]:
+    """Return the command that restores a lost instance's database; none without a geo-backup."""
+    if keeps_backups_in_region(instance):
+        return ()
+    backup_id = f"{instance['id']}/recoverableDatabases/{database}"
+    template = "az sql midb recover -g GROUP --mi NEW_INSTANCE -n {} -r {}"
+    return (command(template, database, backup_id),)
+
+
+def _find_working_partner(ctx: StepContext, instance: str, written_off: Sequence[str]) -> str:
+    """Return the id of an instance's failover partner; empty if it has none, or that is lost."""
+    for pair in map(Pair.from_json, ctx.plan["reseed"]["recorded"]):
+        for member, partner in ((pair.primary, pair.secondary), (pair.secondary, pair.primary)):
+            if is_same_id(member, instance) and not is_among(partner, written_off):
+                return partner
+    return ""
+
+
+async def _list_online_databases(ctx: StepContext, instance: str) -> set[str]:
+    """Return the lower-case names of an instance's online databases; none if it can't be read."""
+    try:
+        databases = await ctx.cloud.sql.databases(instance)
+    except AzureError:
+        return set()  # the comparison of that instance reports the error
+    return {database.name.lower() for database in databases if is_online(database.status)}
+
+
+def _as_lost_copy(change: Change, name: str, instance: str, partner: str) -> Change:
+    """Return the change for a lost instance's database that is online on its `partner`.
+
+    It counts as missing, but a restore would only create an older duplicate.
+    """
+    title = f"the copy of the database {name} on {short_name(instance)}"
+    online = f"the database is online on its partner {short_name(partner)}"
+    text = (
+        f"{title} is missing ({_WRITTEN_OFF}), but {online}, so don't restore it. Once the failover"
+        " group has two working instances again, check that both have the database"
+    )
+    list_databases = list_command(partner)
+    return replace(
+        change,
+        title=title,
+        next=Next.PEOPLE,
+        why=f"{_WRITTEN_OFF}; {online}",
+        commands=(list_databases,),
+        task=ManualTask("", DATABASE_OWNER, text, list_databases, ". To list the databases"),
+    )

@@ -1,0 +1,151 @@
+"""Word the context of a request: what the plan and the run say about the gate."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Final, Literal
+
+from drengine.actions.gate_wording.phrases import join_names
+from drengine.actions.gate_wording.principals import Principals
+from drengine.estate.recovery.loss_forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
+from drengine.runbook.types.gate_context import AskedAgain, GateContext
+from drengine.runbook.types.plan_summary import (
+    CommandLine,
+    ComparedOption,
+    GateEffect,
+    describe_unknown_member,
+)
+from drengine.runbook.types.unsigned_values import marks_in
+
+_GRANTS: Final[Mapping[str, str]] = {
+    "hsm.grant_self": "Grants Crypto Auditor on /keys to {operator}, to list the target's keys.",
+    "hsm.restore": "The restore replaces the target's role assignments with the backup's.",
+    "hsm.grant_identities": "Each switched resource's managed identity gets any missing permission"
+    " to use its keys.",
+}
+_FACT_OF_ACTION: Final = {"hsm.restore": "restored-roles", "hsm.grant_identities": "planned-grants"}
+"""Action -> the fact that replaces its sentence in `_GRANTS`, because it names the principals."""
+
+_COMMANDS: Final[Mapping[Literal["run", "check"], str]] = {
+    "run": "Runs",
+    "check": "Checks the result with",
+}
+
+
+def describe_asking_again(asked_again: AskedAgain) -> Iterator[str]:
+    """Yield why a gate asks again, and which of the steps behind it are done or have begun."""
+    yield f"This approval is requested again: {asked_again['why'].removesuffix('.')}."
+    done, begun = asked_again["done"], asked_again["begun"]
+    if done:
+        yield f"Already done, and not repeated: {'; '.join(done)}."
+    if begun:
+        yield f"Begun, and not finished: {'; '.join(begun)}."
+    if done or begun:
+        yield "You approve the rest of the run. The state of Azure now includes these changes."
+
+
+def describe_hsms(context: GateContext) -> Iterator[str]:
+    """Yield the line that names source and target, if the run has any."""
+    source, target = context.get("source"), context.get("target")
+    if source and target and source != target:
+        yield f"Source HSM: {source}. Target HSM: {target}."
+    elif source or target:
+        yield f"HSM: {source or target}."
+
+
+def describe_context(
+    context: GateContext, principals: Principals, facts: Collection[str] = ()
+) -> Iterator[str]:
+    """Yield what an approval allows, and when the keys will be online.
+
+    `facts` has the names of the request's facts that aren't empty.
+    """
+    yield from dict.fromkeys(_describe_effects(context, principals, facts))
+    options = context.get("ways", ())
+    for option in options:
+        if option["chosen"]:
+            sentence = f"Estimate when the plan was made: {_describe_timing(option)}"
+            if option.get("needs_cached_key"):
+                sentence += f" if {KEY_STAYS_CACHED}. {CACHED_KEY_LIMIT}"
+            sentence += "."
+            if all(other["in_time"] is False for other in options):
+                sentence += " No other option meets that deadline."
+            yield sentence
+
+
+def context_warnings(context: GateContext) -> Iterator[str]:
+    """Yield unknown members, unsigned values, and the other options that would be in time."""
+    yield from map(describe_unknown_member, context.get("unknown_members", ()))
+    yield from (mark.sentence for mark in marks_in(context))
+    for option in context.get("ways", ()):
+        if option["in_time"] and not option["chosen"]:
+            timing = _describe_timing({**option, "in_time": None})
+            if option.get("needs_cached_key"):
+                timing += f"; in time only if {KEY_STAYS_CACHED}"
+            yield f"Another option would be in time, as of the plan: {option['title']} ({timing})."
+
+
+def _describe_effects(
+    context: GateContext, principals: Principals, facts: Collection[str]
+) -> Iterator[str]:
+    """Yield what an approval allows: granted permissions, commands, and irreversible steps."""
+    effects = context.get("effects", ())
+    operator = f"the operator ({context.get('principal', 'principal unknown')})"
+    if planner := context.get("planned_as"):
+        operator = f"the workers' principal ({context['principal']})"
+        yield f"This run acts as {operator}, not as the planner ({planner})."
+    for effect in effects:
+        action = effect["action"]
+        if "admins" in effect:
+            admins = join_names([operator, *_name_admins(effect, principals)])
+            yield f"Administrators of the new HSM: {admins}."
+        elif action in _GRANTS:
+            if _FACT_OF_ACTION.get(action) not in facts:
+                yield _GRANTS[action].format(operator=operator)
+        elif effect.get("grants"):
+            yield f"Grants permissions, as {operator}: {effect['title']}."
+        for key, verb in _COMMANDS.items():
+            if key in effect:
+                arguments = " ".join(map(_quote_argument, effect[key]))
+                yield f"{verb}: {arguments}{describe_environment(effect)}"
+    if titles := [effect["title"] for effect in effects if effect.get("irreversible")]:
+        yield f"Can't be undone: {'; '.join(dict.fromkeys(titles))}."
+
+
+def _name_admins(effect: GateEffect, principals: Principals) -> list[str]:
+    """Return the further administrators that a step gives an HSM."""
+    admins = effect["admins"] or []
+    if isinstance(admins, str):  # an expression that isn't evaluated yet
+        return [admins]
+    return [principals.name(admin) for admin in admins]
+
+
+def describe_environment(command: CommandLine) -> str:
+    """Return the variables of a planned command, as text that follows the command."""
+    settings = []
+    for variable in command.get("environment", ()):
+        if "secret" in variable:
+            source = _quote_argument(variable["secret"] or "nowhere")
+            settings.append(f"{variable['name']}=<secret from {source}>")
+        else:
+            settings.append(f"{variable['name']}={_quote_argument(variable['value'])}")
+    return f" (environment: {', '.join(settings)})" if settings else ""
+
+
+def _quote_argument(value: Any) -> str:
+    """Quote an argument. A line break in a script separates commands, so it must stay visible."""
+    return shlex.quote(str(value)) if str(value).isprintable() else json.dumps(value)
+
+
+def _describe_timing(option: ComparedOption) -> str:
+    """Say when a recovery option has the keys online, and whether that is in time for auto-heal."""
+    duration_ms = option["keys_back_ms"]
+    if duration_ms is None:
+        when = "after an unknown time"
+    else:
+        minutes = -(-duration_ms // 60_000)  # rounded up
+        when = f"in about {minutes} min"
+    verdict = {True: ", in time for auto-heal", False: ", too late for auto-heal", None: ""}
+    return f"keys online {when}{verdict[option['in_time']]}"

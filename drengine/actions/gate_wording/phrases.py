@@ -1,0 +1,58 @@
+"""Format the lists, times and states that many facts have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from drengine.actions.gate_wording.principals import Principals
+from drengine.common.times import instant_ms, utc_text
+from drengine.estate.consumers.key_users import principal_of
+
+_ACTIVATION: Final = {"Active": "active", "NotActivated": "not activated yet"}
+
+
+def join_names(names: Iterable[str]) -> str:
+    """Join names as "a, b and c", without repeats and however many there are.
+
+    Raises:
+        TypeError: `names` is a string.
+        ValueError: there are no names.
+    """
+    if isinstance(names, str):
+        raise TypeError("expected a list")
+    *first, last = dict.fromkeys(names)
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def bullets(heading: str, texts: Iterable[str]) -> Iterator[str]:
+    """Yield a heading and a list item for each text; nothing if there are no texts."""
+    list_items = [f"- {text}" for text in texts]
+    if list_items:
+        yield heading
+        yield from list_items
+
+
+def format_time(text: str) -> str:
+    """Return a timestamp as `YYYY-MM-DD HH:MM UTC`; text that isn't one is returned as it is."""
+    ms = instant_ms(text)
+    if not ms:
+        return text or "an unknown time"
+    return f"{utc_text(ms)[:16].replace('T', ' ')} UTC"
+
+
+def format_activation(activation: str) -> str:
+    """Return an HSM's activation status as words that follow "is"."""
+    return _ACTIVATION.get(activation, activation)
+
+
+def resource_name(resource_id: str) -> str:
+    """Return the last part of a resource id."""
+    return resource_id.rpartition("/")[2]
+
+
+def describe_gaps(gaps: Iterable[str], principals: Principals) -> Iterator[str]:
+    """Yield a sentence for each unchecked scope, and note the unknown principals among them."""
+    for gap in gaps:
+        principals.note(principal_of(gap))
+        yield f"A consumer may have been missed: {gap}."

@@ -1,0 +1,93 @@
+"""Put a name beside a principal's object id, and say how to look up the others.
+
+An id is always shown in full, and each name says what kind of name it is. So a resource that
+someone has called `operator` is never mistaken for the operator.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from drengine.common.ids import GUID
+from drengine.runbook.types.gate_context import NATIONAL_GRAPH_HOSTS, GateContext, KnownPrincipal
+
+_PLAIN_NAME: Final = re.compile(r"[\w./@-]+", re.ASCII)
+_CONFIRMED: Final = {"operator": "the operator", "application": "{} in the signed drengine.yaml"}
+_UNCONFIRMED: Final = {
+    "consumer": "identity of {}, according to the inventory",
+    "managed-identity": "managed identity {}, according to the inventory",
+    "backup-identity": "this run's backup identity {}",
+}
+"""No owner has signed these names, so the lookup command includes their principals."""
+
+_GLOBAL_GRAPH: Final = "graph.microsoft.com"
+_MAX_LOOKUPS: Final = 1000
+"""The most ids in one request. Source: learn.microsoft.com/graph/api/directoryobject-getbyids"""
+
+
+class Principals:
+    """The principals of one request. It remembers which of them were shown without a sure name."""
+
+    def __init__(self, context: GateContext) -> None:
+        self._graph_host = NATIONAL_GRAPH_HOSTS.get(context.get("cloud", ""), _GLOBAL_GRAPH)
+        self._known: dict[str, KnownPrincipal] = {
+            known["id"].lower(): known for known in context.get("names", ())
+        }
+        self._confirmed = {
+            principal: _CONFIRMED[known["kind"]].format(_quote(known["name"]))
+            for principal, known in self._known.items()
+            if known["kind"] in _CONFIRMED
+        }
+        if planner := context.get("planned_as"):
+            self._confirmed[planner.lower()] = "the planner"
+        if principal := context.get("principal"):
+            title = "the workers' principal" if planner else "the operator"
+            self._confirmed[principal.lower()] = title
+        self._to_look_up: list[str] = []
+
+    def name(self, principal: str, consumers: Sequence[str] = ()) -> str:
+        """Return an object id, followed by what drengine knows about it.
+
+        `consumers` are the planned resources that have the principal as their identity.
+        """
+        names = []
+        if confirmed := self._confirmed.get(principal.lower()):
+            names.append(confirmed)
+        if consumers:
+            names.append(f"identity of {', '.join(map(_quote, consumers))}")
+        if names:
+            return f"{_quote(principal)} ({'; '.join(names)})"
+        self.note(principal)
+        known = self._known.get(principal.lower())
+        if known and known["kind"] in _UNCONFIRMED:
+            name = _UNCONFIRMED[known["kind"]].format(_quote(known["name"]))
+            return f"{_quote(principal)} ({name})"
+        return _quote(principal)
+
+    def note(self, principal: str) -> None:
+        """Add a principal to the lookup command, unless its name is confirmed."""
+        if GUID.fullmatch(principal) and principal.lower() not in self._confirmed:
+            self._to_look_up.append(principal.lower())
+
+    def describe_lookup(self) -> Iterator[str]:
+        """Yield the one command that names the remaining users, groups and service principals."""
+        ids = [*dict.fromkeys(self._to_look_up)]
+        if not ids:
+            return
+        which = "the principals" if len(ids) <= _MAX_LOOKUPS else f"the first {_MAX_LOOKUPS}"
+        # az accepts single quotes in a body, so bash, PowerShell and cmd all take this line. The
+        # ids are GUIDs, and need no escaping.
+        quoted_ids = ",".join(f"'{principal}'" for principal in ids[:_MAX_LOOKUPS])
+        yield (
+            f"To look up {which} in Microsoft Entra ID: az rest --method post --url"
+            f" https://{self._graph_host}/v1.0/directoryObjects/getByIds"
+            f""" --body "{{'ids':[{quoted_ids}]}}\""""
+            ' --query "value[].[id,displayName,userPrincipalName]" -o tsv'
+        )
+
+
+def _quote(text: str) -> str:
+    """Quote an id or name that could otherwise be read as a further principal or remark."""
+    return text if _PLAIN_NAME.fullmatch(text) else ascii(text)

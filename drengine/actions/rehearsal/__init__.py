@@ -1,0 +1,1 @@
+"""Rehearse on a copy of an HSM or practise on a small one, and delete it afterwards."""

@@ -1,0 +1,58 @@
+"""List all rules by id."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from drengine.actions.rules import (
+    consumers,
+    failback,
+    failover,
+    hsm,
+    inventory,
+    key_access,
+    manual_tasks,
+    network,
+    new_keys,
+    placement,
+    regions,
+    rehearsal,
+    retire_keys,
+    roles,
+    sql,
+    standby,
+    target,
+    undelete,
+    vaults,
+)
+from drengine.actions.rules.contract import Rule
+
+RULES: Final[Mapping[str, Rule]] = {
+    rule.id: rule
+    for rule in (
+        *hsm.RULES,
+        *target.RULES,
+        *undelete.RULES,
+        *failback.FAILBACK_RULES,
+        *inventory.RULES,
+        *failback.EARLIER_BACKUP_RULES,
+        *key_access.RULES,
+        *network.RULES,
+        *manual_tasks.PIPELINE_RULES,
+        *placement.RULES,
+        *manual_tasks.FOLLOW_UP_RULES,
+        *standby.REFRESH_RULES,
+        *regions.RULES,
+        *rehearsal.RULES,
+        *retire_keys.RULES,
+        *roles.RULES,
+        *sql.RULES,
+        *failover.RULES,
+        *vaults.RULES,
+        *new_keys.RULES,
+        *consumers.SQL_SERVER_RULES,
+        *standby.RULES,
+        *consumers.RULES,
+    )
+}

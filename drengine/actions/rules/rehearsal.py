@@ -1,0 +1,209 @@
+"""Check that a rehearsal has its own HSM and groups, and leaves nothing in Azure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from drengine.actions.rules.contract import DOCS, SAFETY, Rule, RuleContext, rule_of
+from drengine.actions.rules.roles import restriction_text, restriction_warnings
+from drengine.actions.shapes.hsm_facts import SourceHsm
+from drengine.common.addresses import hsm_name
+from drengine.common.canonical_json import JsonObject
+from drengine.common.shell import command
+from drengine.runbook.types.catalogue import Needs
+from drengine.runbook.types.findings import Findings, block, block_plan, format_names, ok, warn
+from drengine.runbook.types.known_inputs import as_names
+
+
+def own_group(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The copy has another resource group than the source, so that rights and locks do not mix."""
+    # Blocks if the resource group for the new HSM, given by name or id, is that of the source HSM.
+    source: SourceHsm = facts["source-hsm"]
+    rule = "own-group"
+    group = str(ctx.inputs["resource_group"])
+    group_path = group if group.startswith("/") else f"/resourcegroups/{group}"
+    if f"{group_path}/".lower() in str(source.get("id", "")).lower():
+        advice = command("az group create -n GROUP -l {}", ctx.inputs.get("location") or "REGION")
+        text = (
+            f"{group} is the resource group of {source['name']}: the new HSM needs a resource"
+            " group of its own"
+        )
+        return (block(rule, text, f"Create one, and plan again with it: {advice}"),)
+    return (ok(rule, f"{group} is not the source's resource group"),)
+
+
+def removable(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """A copy contains every key until the person who made it deletes and purges it."""
+    # Blocks if this principal lacks a permission to delete and purge the HSM that the run creates.
+    # A lock or deny assignment blocks only if it certainly applies and the run always deletes its
+    # HSM; otherwise it warns, as do unreadable permissions.
+    rights, rule = facts["removal-rights"], "removable"
+    principal = f"principal {rights['principal']}"
+    if rights["lacking"]:
+        missing = " and ".join(f"{action} on {scope}" for scope, action in rights["lacking"])
+        advice = "On the subscription, Managed HSM contributor and Reader allow it; then resume."
+        text = f"{principal} could not remove the HSM again: no {missing}"
+        return (block(rule, text, advice),)
+    certain_restrictions = [
+        restriction for restriction in rights["restricted"] if not restriction["may_be_excluded"]
+    ]
+    if certain_restrictions and _always_removes(ctx):
+        return tuple(
+            block(rule, f"the HSM could not be removed again: {text}", advice)
+            for text, advice in map(restriction_text, certain_restrictions)
+        )
+    if warnings := restriction_warnings(rights, rule):
+        prefix = "if the HSM has to be removed again: "
+        return tuple(replace(warning, message=prefix + warning.message) for warning in warnings)
+    if rights["unread"]:
+        scope, why = rights["unread"][0]
+        text = f"whether {principal} may delete and purge the HSM is not known; {scope}: {why}"
+        return (warn(rule, text, "az role assignment list --all --assignee PRINCIPAL"),)
+    return (ok(rule, f"{principal} may delete and purge the HSM"),)
+
+
+def _always_removes(ctx: RuleContext) -> bool:
+    """Whether the run always deletes its HSM, as a rehearsal does.
+
+    The HSM of a recovery or a standby is meant to stay, so a lock on it is no reason to block.
+    """
+    # With `clean_up_until`, the HSM is deleted only if the run ends before that step.
+    return any(step.action == "hsm.delete_copy" and not step.clean_up_until for step in ctx.steps)
+
+
+def no_external_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """A backup with keys that are outside Azure is not restored: it can damage the copy."""
+    # Blocks if the inventory lists an external key. Also passes if there is no inventory.
+    del ctx
+    rule = "external-keys"
+    if names := sorted({str(key["name"]) for key in facts["external-keys"]}):
+        text = (
+            f"the source has external keys: {format_names(names)}. Azure cannot restore them, and"
+        )
+        text += " trying can leave the copy degraded"
+        return (block(rule, text, "Ask Microsoft's support before you rehearse."),)
+    return (ok(rule, "the inventory has no external keys"),)
+
+
+def copy_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The copy is no longer alive, unless a person keeps it in place of its lost source."""
+    # The copy is the HSM that a rehearsal created. Blocks while it exists with this run's tag
+    # (`alive`); soft-deleted is enough. It only warns if a person enabled its purge protection.
+    del ctx
+    copy, rule = facts["copy"], "copy-deleted"
+    if copy.get("kept"):
+        return (warn(rule, f"{copy['name']} is kept: a person turned on its purge protection"),)
+    if copy["alive"]:
+        return (block(rule, f"{copy['name']} still exists"),)
+    return (ok(rule, f"{copy['name']} is no longer active"),)
+
+
+def copy_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The copy is neither alive nor soft-deleted: it no longer contains a key."""
+    # The copy is the HSM that a rehearsal created. Blocks while it exists or is soft-deleted, or if
+    # that can't be read. One that a person keeps, with purge protection, only warns.
+    copy, rule = facts["copy"], "copy-purged"
+    if copy["alive"]:
+        return copy_deleted(facts, ctx)
+    if unknown := copy.get("unknown"):
+        return (block(rule, unknown, "Until it is purged it can be recovered, with all keys."),)
+    if until := copy["soft_deleted_until"]:
+        text = f"{copy['name']} is soft-deleted until {until}"
+        return (block(rule, text, "Until it is purged it can be recovered, with all keys."),)
+    return (ok(rule, f"nothing is left of {copy['name']}"),)
+
+
+def practice_names(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """Neither HSM of a practice has a protected name, and they are two."""
+    # A practice run creates both its source and its target HSM. Blocks if their names are equal, or
+    # if one is in the input `protected_names`.
+    del facts
+    names = [str(ctx.inputs["source_hsm"]).lower(), str(ctx.inputs["target_hsm"]).lower()]
+    protected = [hsm_name(name).lower() for name in as_names(ctx.inputs.get("protected_names"))]
+    rule = "practice-names"
+    if names[0] == names[1]:
+        return (block_plan(rule, f"both HSMs are called {names[0]}", "Plan again with two names."),)
+    if clashes := [name for name in names if name in protected]:
+        text = f"{clashes[0]} is a protected name"
+        return (block_plan(rule, text, "Plan again with names that are not in use."),)
+    return (ok(rule, f"{names[0]} and {names[1]} are not among the protected names"),)
+
+
+def practice_exists(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The HSM to practise with exists, and is this run's."""
+    # Blocks unless the source HSM that a practice run creates exists and has this run's tag.
+    del ctx
+    hsm, rule = facts["practice"], "practice-made"
+    if not hsm["alive"]:
+        return (block(rule, f"{hsm['name']} does not exist, or is not this run's"),)
+    return (ok(rule, f"{hsm['name']} exists"),)
+
+
+def practice_deleted(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The HSM to practise with is no longer alive."""
+    # Blocks while the source HSM that a practice run created still exists; see `copy_deleted`.
+    findings = copy_deleted({"copy": facts["practice"]}, ctx)
+    return tuple(replace(finding, rule="practice-deleted") for finding in findings)
+
+
+def practice_purged(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """Nothing is left of the HSM to practise with."""
+    # Blocks until the source HSM that a practice run created is purged; see `copy_purged`.
+    findings = copy_purged({"copy": facts["practice"]}, ctx)
+    return tuple(replace(finding, rule="practice-purged") for finding in findings)
+
+
+RULES: Final[tuple[Rule, ...]] = (
+    rule_of(
+        "own-group",
+        "The copy has a resource group of its own",
+        ("source-hsm",),
+        SAFETY,
+        own_group,
+        needs_inputs=Needs(("resource_group",)),
+        reads=("location",),
+    ),
+    rule_of(
+        "removable",
+        "The operator may delete and purge what the run creates",
+        ("removal-rights",),
+        f"{DOCS}key-vault/managed-hsm/recovery",
+        removable,
+    ),
+    rule_of(
+        "external-keys",
+        "The source has no keys that Azure cannot restore",
+        ("external-keys",),
+        f"{DOCS}key-vault/managed-hsm/external-key-management-overview",
+        no_external_keys,
+    ),
+    rule_of("copy-deleted", "The copy is deleted", ("copy",), SAFETY, copy_deleted),
+    rule_of("copy-purged", "The copy is purged", ("copy",), SAFETY, copy_purged),
+    rule_of(
+        "practice-names",
+        "The names are not protected",
+        (),
+        SAFETY,
+        practice_names,
+        needs_inputs=Needs(("source_hsm", "target_hsm")),
+        reads=("protected_names",),
+    ),
+    rule_of(
+        "practice-made", "The HSM to practise with exists", ("practice",), SAFETY, practice_exists
+    ),
+    rule_of(
+        "practice-deleted",
+        "The HSM to practise with is deleted",
+        ("practice",),
+        SAFETY,
+        practice_deleted,
+    ),
+    rule_of(
+        "practice-purged",
+        "The HSM to practise with is purged",
+        ("practice",),
+        SAFETY,
+        practice_purged,
+    ),
+)

@@ -1,0 +1,95 @@
+"""Check whether a soft-deleted HSM can be recovered, and whether its recovery has succeeded."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from drengine.actions.rules.contract import DOCS, Rule, RuleContext, rule_of
+from drengine.actions.shapes.hsm_facts import HsmToUndelete, SoftDeletion
+from drengine.common.canonical_json import JsonObject
+from drengine.common.shell import command
+from drengine.common.times import DAY_MS, instant_ms
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
+
+_SOON_DAYS: Final = 7
+_SOURCE: Final = f"{DOCS}key-vault/managed-hsm/soft-delete-overview"
+_READY: Final = ("succeeded", "activated")
+
+
+def recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """A soft-deleted HSM can be brought back until its scheduled purge; then its keys are gone."""
+    # Passes if the HSM isn't deleted (only then has it a provisioning `state`). Blocks if it was
+    # purged, if its state can't be read, or if its resource group was deleted with it.
+    hsm: HsmToUndelete = facts["deleted-hsm"]
+    rule = "recoverable"
+    name, deleted = hsm["name"], hsm["soft_deleted"]
+    if deleted is None and hsm["state"]:
+        return (ok(rule, f"{name} is not deleted: it is {hsm['state']}"),)
+    if why := hsm.get("unknown"):
+        text = f"whether {name} is still soft-deleted is not known: {why}"
+        return (block(rule, text, "Try again once it can be read."),)
+    if deleted is None:
+        text = f"{name} is neither alive nor soft-deleted: it was purged, and its keys with it"
+        advice = command(
+            "drengine plan mhsm-full-recovery --class {}   # from its backup", ctx.run_class
+        )
+        return (block(rule, text, advice),)
+    return tuple(_soft_delete_findings(hsm, deleted, ctx.now_ms))
+
+
+def _soft_delete_findings(
+    hsm: HsmToUndelete, deleted: SoftDeletion, now_ms: int
+) -> Iterator[Finding]:
+    """Yield how long a soft-deleted HSM can be recovered, and what to check before that.
+
+    A purge in less than 7 days warns, and so does not knowing who deleted the HSM. A deleted
+    resource group (`lost_group`) blocks.
+    """
+    rule, name = "recoverable", hsm["name"]
+    purge_date = deleted["scheduled_purge_date"]
+    purge_ms = instant_ms(purge_date)
+    days_left = None if purge_ms is None else max(purge_ms - now_ms, 0) // DAY_MS
+    if days_left is not None and days_left < _SOON_DAYS:
+        remaining = f"{days_left} days" if days_left > 1 else "less than two days"
+        yield warn(
+            rule,
+            f"SOON PURGED: Azure destroys {name} with all its keys at {purge_date}, in {remaining}",
+            "No one can postpone that. Decide before then.",
+        )
+    else:
+        yield ok(rule, f"{name} can be recovered until {purge_date}")
+    if group := hsm["lost_group"]:
+        text = f"the resource group {group} was deleted too, and {name} is recovered into it"
+        advice = "Create it again, then approve: az group create -g {} -l {}"
+        yield block(rule, text, command(advice, group, deleted["location"]))
+    if not hsm["deleted_by"]:
+        text = (
+            "who deleted it is not known: the activity log has no entry (it can be 20 minutes"
+            " late), or you lack permission to read it"
+        )
+        yield warn(rule, text, "Ask its administrators whether it was deleted on purpose.")
+
+
+def is_recovered(facts: JsonObject, ctx: RuleContext) -> Findings:
+    """The HSM is back, and active."""
+    # Blocks until the undeleted HSM is both provisioned and activated.
+    del ctx
+    hsm: HsmToUndelete = facts["deleted-hsm"]
+    rule = "recovered"
+    if str(hsm["state"]).lower() in _READY and hsm["activation"] == "Active":
+        return (ok(rule, f"{hsm['name']} is recovered and active"),)
+    state = ", ".join(filter(None, (hsm["state"], hsm["activation"]))) or "not alive"
+    return (block(rule, f"{hsm['name']} is {state}"),)
+
+
+RULES: Final[tuple[Rule, ...]] = (
+    rule_of(
+        "recoverable",
+        "The deleted HSM can still be recovered",
+        ("deleted-hsm",),
+        _SOURCE,
+        recoverable,
+    ),
+    rule_of("recovered", "The HSM is back", ("deleted-hsm",), _SOURCE, is_recovered),
+)

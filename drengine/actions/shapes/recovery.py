@@ -1,0 +1,115 @@
+"""Declare what a follow-up run plans: `recovery.inspect` and `estate.changes`."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+from drengine.estate.document_shapes import FileInput
+
+
+class EarlierLoss(TypedDict):
+    """An HSM that was lost before an earlier recovery, with its inventory if there was one."""
+
+    hsm: str
+    inventory: FileInput | None
+
+
+class FollowedRecovery(TypedDict):
+    """The recovery that a follow-up run continues.
+
+    Attributes:
+        earlier: the losses before it after which the estate was not protected again.
+        hsm_id: the resource id of the production HSM.
+        lost_region: the region that the recovery treated as lost; empty if none.
+        removed_tags: the tags that it removed on purpose.
+        sd_file: the path of its security domain file; empty if it had none.
+        backup: the folder that the previous follow-up run, or else the recovery, backed up to.
+        last_inventories: the last inventory of each lost HSM that a restore or takeover replaced.
+        content_at: the time of the backup that the production HSM has; empty if unknown.
+        principals: the identities of the consumers in the recovery's plan, in lower case.
+        first_administrators: the initial administrators of an HSM that the recovery created.
+    """
+
+    run: str
+    incident_at: str
+    earlier: NotRequired[list[EarlierLoss]]
+    hsm_id: str
+    lost_region: NotRequired[str]
+    removed_tags: NotRequired[list[str]]
+    sd_file: NotRequired[str]
+    backup: str
+    last_inventories: NotRequired[list[FileInput]]
+    content_at: NotRequired[str]
+    principals: NotRequired[list[str]]
+    first_administrators: NotRequired[list[str]]
+
+
+class PlannedChange(TypedDict):
+    """A recorded setting or resource that is missing.
+
+    Attributes:
+        id: the id of the resource.
+        item: its id for the input `accept_missing`.
+        replaces: `yes` if the run deletes an old resource first.
+        why: why the run can't restore it. Only under `by_people`.
+    """
+
+    kind: str
+    id: str
+    item: NotRequired[str]
+    what: str
+    replaces: NotRequired[str]
+    why: NotRequired[str]
+
+
+class AcceptedItem(TypedDict):
+    """A missing item that a person allows to stay missing, by its `id`."""
+
+    id: str
+    kind: str
+    what: str
+    resource: str
+
+
+ChangedKinds = TypedDict(
+    "ChangedKinds",
+    {
+        "endpoints": bool,
+        "firewall": bool,
+        "tags-and-identities": bool,
+        "diagnostics": bool,
+        "azure-roles": bool,
+        "locks": bool,
+        "hsm-settings": bool,
+        "local-roles": bool,
+        "key-versions": bool,
+        "consumers": bool,
+        "server-rotation": bool,
+        "failover-groups": bool,
+        "protectors": bool,
+        "retention": bool,
+        "database-tags": bool,
+        "rotation": bool,
+        "standby": bool,
+        "regions": bool,
+    },
+    total=False,
+)
+"""The `KINDS` of `actions/follow_up/restore_resources`. Earlier releases had fewer."""
+
+
+class PlannedChanges(TypedDict):
+    """How the estate differs from its inventory, and who changes what.
+
+    Attributes:
+        by_run: the changes that the run makes once a gate has approved them.
+        by_people: the missing items that it can't restore.
+        kinds: for each kind of resource, whether `by_run` has a change of that kind.
+        new: the ids that the changes connect to the HSM, and that no owner of the kit has signed.
+    """
+
+    by_run: list[PlannedChange]
+    by_people: list[PlannedChange]
+    accepted: NotRequired[list[AcceptedItem]]
+    kinds: ChangedKinds
+    new: NotRequired[list[str]]

@@ -1,0 +1,161 @@
+"""Limit the number of concurrent reads, and keep them within Azure's rate limits.
+
+All reads of a process share the limits, whichever step, guard or child run they are for. In a lab,
+whose time may run faster, the limits use the lab's clock. The workers of a fleet share the budgets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import Final, TypeAlias
+from weakref import WeakKeyDictionary
+
+from drengine.common.clock import Clock
+
+UNDER_WAY: Final = 32
+"""How many reads run at once; the others wait."""
+
+BUCKET: Final = 250
+PER_SECOND: Final = 25
+"""The size of Resource Manager's token bucket for reads, and how fast it refills.
+
+Source: "Understand how Azure Resource Manager throttles requests", for each subscription and
+principal in the public cloud. Other clouds have hourly limits, which they enforce with a 429.
+"""
+
+LONGEST_PAUSE_SECONDS: Final = 30.0
+"""Longer waits are left to the engine, whose waits outlive this process."""
+
+
+class Budget:
+    """A token bucket of reads that refills continuously. When it is empty, a read must wait.
+
+    Parameters:
+        seconds: a monotonic clock, in seconds.
+    """
+
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        self._seconds = seconds
+        self._reads_left = float(BUCKET)
+        self._filled_at = seconds()
+
+    def take(self) -> float:
+        """Take one read from the bucket, and return how many seconds it has to wait."""
+        self._fill()
+        self._reads_left -= 1
+        return max(-self._reads_left / PER_SECOND, 0.0)
+
+    def empty(self) -> None:
+        """Empty the bucket after the service throttled a read: others use the same principal."""
+        self._fill()
+        self._reads_left = min(self._reads_left, 0.0)
+
+    def _fill(self) -> None:
+        """Add the reads that have accrued since the last call, up to the size of the bucket."""
+        now = self._seconds()
+        self._reads_left = min(BUCKET, self._reads_left + (now - self._filled_at) * PER_SECOND)
+        self._filled_at = now
+
+
+MakeBudget: TypeAlias = Callable[[str, Callable[[], float]], Budget]
+_SHARED: Final[ContextVar[MakeBudget | None]] = ContextVar("shared budgets", default=None)
+
+
+@contextmanager
+def sharing(make: MakeBudget) -> Iterator[None]:
+    """Make the event loops that start in this block use budgets that are shared with others.
+
+    Parameters:
+        make: returns the budget for a name and a clock.
+    """
+    token = _SHARED.set(make)
+    try:
+        yield
+    finally:
+        _SHARED.reset(token)
+
+
+class Pace:
+    """The concurrency limit, budgets and pauses that all reads of one event loop share."""
+
+    def __init__(self) -> None:
+        self._slots = asyncio.Semaphore(UNDER_WAY)
+        self._budgets: dict[str, Budget] = {}
+        self._paused_until: dict[str, float] = {}
+        self._lab_clock: Clock | None = None
+        self._lab_lead_seconds = 0.0
+        self._make_budget = _SHARED.get() or (lambda _, seconds: Budget(seconds))
+        self._last_readings = (0.0, 0.0)
+
+    def follow(self, lab_clock: Clock) -> None:
+        """Use a lab's clock from now on, or the machine's clock whenever that runs faster."""
+        self._lab_clock = lab_clock
+        self._last_readings = (time.monotonic(), lab_clock.now_ms() / 1000)
+
+    @asynccontextmanager
+    async def turn(self, host: str, budget: str = "") -> AsyncIterator[None]:
+        """Wait until a read may be sent to `host`, and hold one concurrency slot during the block.
+
+        Parameters:
+            budget: the name of the budget that the read is taken from; empty for none.
+        """
+        if budget:
+            if budget not in self._budgets:
+                self._budgets[budget] = self._make_budget(budget, self._seconds)
+            await self._sleep(self._budgets[budget].take())
+        while True:  # a pause may begin while it waits for its turn
+            await self._sleep(self._pause_left(budget or host))
+            async with self._slots:
+                if self._pause_left(budget or host) <= 0:
+                    yield
+                    return
+
+    def _pause_left(self, name: str) -> float:
+        """Return for how many more seconds a budget or host is paused; 0 or less if it is not."""
+        return self._paused_until[name] - self._seconds() if name in self._paused_until else 0.0
+
+    def slow_down(self, host: str, budget: str, seconds: float | None) -> None:
+        """After a 429, pause all reads of that budget, or of that host if there is no budget.
+
+        The pause lasts `seconds`, the response's `Retry-After`, but at most
+        `LONGEST_PAUSE_SECONDS`. The budget's token bucket is emptied too.
+        """
+        if budget in self._budgets:
+            self._budgets[budget].empty()
+        pause = min(seconds or 0.0, LONGEST_PAUSE_SECONDS)
+        until = self._seconds() + pause
+        name = budget or host
+        self._paused_until[name] = max(self._paused_until.get(name, 0.0), until)
+
+    def _seconds(self) -> float:
+        """Return the monotonic time, plus the time by which a lab's clock has run ahead of it."""
+        now = time.monotonic()
+        if self._lab_clock is not None:
+            before, lab_before = self._last_readings
+            lab_now = self._lab_clock.now_ms() / 1000
+            self._lab_lead_seconds += max(lab_now - lab_before - (now - before), 0.0)
+            self._last_readings = (now, lab_now)
+        return now + self._lab_lead_seconds
+
+    async def _sleep(self, seconds: float) -> None:
+        """Wait until `seconds` have passed on either the machine's clock or a lab's."""
+        if seconds <= 0:
+            return
+        if self._lab_clock is None:
+            await asyncio.sleep(seconds)
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._lab_clock.sleep_until(self._lab_clock.now_ms() + round(seconds * 1000))
+
+
+_PACES: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, Pace]] = WeakKeyDictionary()
+
+
+def pace() -> Pace:
+    """Return the `Pace` of the running event loop. A process has only one loop."""
+    return _PACES.setdefault(asyncio.get_running_loop(), Pace())

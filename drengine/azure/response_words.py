@@ -1,0 +1,132 @@
+"""List the words that may appear in a recorded response.
+
+Azure's member names, states and error codes consist of these words. A word that is not listed
+could be a person's name or a secret, so `azure/anonymize_response` replaces it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+_WORDS: Final = """
+aad accept accepted access accessibility accessible account accounts acls acquired action actions
+activated activation active ad address addresses admin administrative administrator administrators
+aes after akv alert alerts alg aliases allocation allow allowed already and any api app append
+application approved arm assign assignable assigned assignment assignments async asynchronous
+asyncoperation at attributes authentication authorization auto automatic automatically autoscale
+availability available azure azurekeyvault backup bad based bearer before being beta blob blobs
+block blocked blocks body boolean breaking broken built busy by bypass bytes cache caller calls
+canceled cancellable cancelled cannot capabilities capacity catch categories category certificate
+certificates change channel check ckm claims cleanup client closed cloud cmk code collation
+command committed compact complete compliant compute condition conditional configs configuration
+configurations conflict conflicting connection connections container containers contains content
+control copy cores correlation corrupt count crc create created creating creation creator
+credential credentials critical crv current curve custodian custodians custom customized data
+database databases date days db dead decrypt default definition definitions degraded delegation
+delete deleted deletedkeys deletes deleting deletion delimiter denied deny dependencies dependency
+dependent deployment derive description detail details device diagnostic diagnostics different
+digest directory disabled disallowed disconnect disconnected discovery disk disks display
+disposition dns document does domain done download dp dq dr drop dropped due duplicate duration
+earliest ec effect effects elastic emergency empty enable enabled enc encoding encrypt encrypted
+encryption encryptionprotector end endpoint endpoints entity entries entry enumeration environment
+error etag evaluation evaluations event events eventtypes exceeded exceeds exclusive exist exists
+exp expect expected expiration expires expiry exponent export exportable ext extended extension
+external facets failed failover failure family fault feature features field fields file files
+finished firewall flatten fog folder for forbidden force forced format found fqdn fqdns friendly
+from frozen full fully function gateway gb gen general generation generic geo geography get global
+got grace graph group groups guid hardware has header headers health healthy hidden history hold
+home host hours hs hsm hsms http https id identifier identifiers identities identity idle ids
+ignored immediate immutability immutable implemented import in inaccessibility inaccessible
+inactive included incompatible incomplete incorrect index info information informational initial
+innererror insight insights instance instances insufficient integrity interactions interface
+interfaces intermediate internal invalid invocation ip is isolation issuer items iv job key
+keyname keys keyvault keyvaultproperties keyvaulturi keyversion kid kind kty label language last
+latest latitude lease ledger legal length level license lifetime lifter limit link linked links
+list load loader local localized location locations lock locked locks log logical login logs long
+longitude loss lost lower maintenance make managed managedhsms managedinstances management manager
+mandatory manual many mapping marker master material max maxresults md member members message met
+meta metadata method metrics mhsm microsoft minimal minimum minutes mirror mismatch missing mixed
+mode modified module modules monthly move moved moving ms multiple name names namespace native nbf
+network networks never new newest next node nonce none not note notify null oaep object objective
+oct of off oid old on online only open operation operationresults operations ops optional options
+or order origin orphaned other out outage outages outbound override overwrite owner pair paired
+pairs parameter parameters partially partition partner password path pause paused peerings pending
+percent period permanent permission permissions permit phase physical placement planned platform
+point policies policy poll pool position pragma prebackup prefix prefixes prepare prepared
+preparing preprovisioning prerestore present previous primary principal priority private
+privatednszonegroups privatednszones process processing product profile progress properties
+property protection protector provider providers provisioning proxy public published purge
+purgeable purged purpose qi qualified query queue queued quorum quota random range ranges
+ratelimit rbac reachable reached read reader ready reason rebuild recommended record records
+recover recoverable recovery recreate redirect redundancy redundant reevaluate reference refused
+region regional regions registered registering registration rejected release remaining remote
+remove removed removing renewed replace replaced replica replicas replicate replicated replication
+request requested requests required reserved reset resolved resolving resource resourcegroups
+resources response rest restart restorable restore restored restoring restrict restrictions result
+results resume retention retired retry reuse revalidate revoke revoked rng role roles roletype
+root rotate rotation rotationpolicy rows rsa rsnull rule rules running safe same sas scale scaling
+schedule scheduled schema scope scopes sealed secondary seconds secret secrets security
+securitydomain seed seeding segment selective selectiverestore sensitive sequence server servers
+service servicemanaged services session set sets setting settings severity shared short sid sign
+signature signed signing since single site size skipped sku snapshot soft source space specified
+spending sql stale standalone standard start started starting state states statistics status step
+stop stopped stopping storage stretch strict sub subject submission subnet subnets subscription
+subscriptions succeeded success supported supports suspended sync synchronized synchronizing
+syntax system tag tags target tde template temporary tenant tenants term terminated text threshold
+throttled through thumbprint tid tier time timed timeout timestamp timezone tls to token too total
+traffic transfer transferkey transient transition transitioning transparent transport trigger
+truncated trusted ttl type types unable unauthorized unavailable uncommitted unexpected unhealthy
+unique unit unknown unlink unlocked unregistered unsupported until unwrap unwrapkey up update
+updated updating upload upsert uri url usage use used user utc valid validate value values vault
+vaults verb verified verify version versioned versioning versions violation virtual
+virtualnetworklinks virtualnetworkpeerings vnet wait waiting warning week weekly window with
+workspace wrap wrapkey wrapped wrapping writable write writes wrong xml year yearly zonal zone
+zones
+"""
+WORDS: Final = frozenset(_WORDS.split())
+"""In lower case. Taken from Azure's REST specifications, recorded responses and error codes."""
+
+VALUES: Final = frozenset(
+    {
+        "A256GCM",
+        "A256KW",
+        "AES-GCM",
+        "B",
+        "Custom_B32",
+        "Custom_B6",
+        "EC-HSM",
+        "GP_Gen5",
+        "Gen5",
+        "P-256",
+        "P-256K",
+        "P-384",
+        "P-521",
+        "RS256",
+        "RSA-HSM",
+        "RSA-OAEP-256",
+        "Standard_B1",
+        "application/json; charset=utf-8",
+        "oct-HSM",
+    }
+)
+"""Values that are kept although they don't consist of `WORDS`."""
+
+MEMBERS: Final = frozenset(
+    {
+        "Content-CRC64",
+        "Content-MD5",
+        "aRecords",
+        "d",
+        "e",
+        "ipv4Address",
+        "k",
+        "n",
+        "vCores",
+        "x",
+        "x5c",
+        "x5t",
+        "x5t#S256",
+        "y",
+    }
+)
+"""Member names that are kept although they don't consist of `WORDS`; most are JSON Web Key's."""

@@ -1,0 +1,1 @@
+"""Perform what the engine decides."""

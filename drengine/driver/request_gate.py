@@ -1,0 +1,183 @@
+"""Record the request of a gate: everything that its approvers are shown, and sign."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from drengine.actions.lookup.cached_reads import CachedReads
+from drengine.common.canonical_json import JsonObject, digest
+from drengine.common.errors import DrError
+from drengine.driver.check_return import read_returns_at_gate
+from drengine.driver.context import (
+    RunContext,
+    evaluate_rules,
+    read_step_facts,
+    record_failure,
+    record_step,
+)
+from drengine.driver.environment import Environment
+from drengine.driver.principal_names import find_principal_names, read_backup_identity
+from drengine.driver.reopen_gate import describe_asking_again, read_gate_in_mid_run
+from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
+from drengine.engine.run_state import read_state
+from drengine.engine.state.records import RecordType, with_excerpts
+from drengine.engine.state.run import SECOND_PERSON, TWO_PEOPLE, UNVERIFIED, GivenValue, RunState
+from drengine.engine.trust.approval import read_standing
+from drengine.runbook.planning.gate_context import gate_context
+from drengine.runbook.planning.production_changes import question_at
+from drengine.runbook.types.findings import Finding, warn
+from drengine.runbook.types.gate_context import NATIONAL_GRAPH_HOSTS
+from drengine.runbook.types.runbook import Gate, RunClass
+
+
+async def request_gate(active_run: RunContext, step_id: str) -> None:
+    """Read the facts of a gate, and record the request for their approval.
+
+    A failed read fails the step. Nothing is recorded if the gate was reset during the reads.
+    Blocking findings of the gate's rules don't prevent the request; they are shown in it.
+    """
+    step, step_state = active_run.step(step_id)
+    gate = step.gate
+    if gate is None:
+        raise TypeError(f"step {step_id} is no gate")
+    asked_again = describe_asking_again(active_run, step_id)
+    with active_run.env.collect() as exchanges:
+        try:
+            question = evaluate_text(
+                gate.ask, expression_scope(active_run.chain.state, active_run.part)
+            )
+            returns = await read_returns_at_gate(active_run, step_id)
+            reads = active_run.reads_for_gate(step_id)
+            if asked_again:  # the cached reads may be older than the change that it asks about
+                reads = CachedReads(active_run.env.cloud)
+            is_mid_run = asked_again and (asked_again["done"] or asked_again["begun"])
+            if is_mid_run or "returned" in returns.written_off:
+                facts, findings = await read_gate_in_mid_run(active_run, step_id, gate, reads)
+            else:
+                facts = await read_step_facts(active_run, step_id, gate.facts, reads)
+                findings = await evaluate_rules(active_run, step_id, gate.rules, reads)
+            backup_identity = await read_backup_identity(active_run, step_id, facts, reads)
+            is_source_recorded = await _is_source_from_inventory(active_run, step_id, facts, reads)
+        except DrError as error:
+            record_failure(active_run, step_id, error, exchanges)
+            return
+    state = active_run.chain.state
+    if state.steps[step_id].generation != step_state.generation:
+        return  # another file was delivered during the reads, so the facts are outdated
+
+    findings = (*returns.findings, *findings)
+    findings += tuple(map(_given_value_warning, step_state.values_to_show))
+    plan = active_run.env.plan
+    path = (*state.first_record["path"], step_id)
+    request: dict[str, Any] = {
+        "step": step_id,
+        "ask": question_at(path, question, plan.summary, is_lab=plan.cloud.lab),
+        "facts": with_excerpts(facts, active_run.env.store.put_object),
+        "findings": [finding.to_json() for finding in findings],
+        "generation": step_state.generation,
+        "approvals": gate.approvals,
+        "roles": list(gate.roles),
+    }
+    if gate.break_glass:
+        request["break_glass"] = True
+    request |= unverified_terms(active_run.env, state, step_id, gate)
+    inputs = state.first_record["inputs"]
+    hsms = {
+        name: inputs.get(active_run.runbook.name_of(name)) for name in ("source_hsm", "target_hsm")
+    }
+    context = gate_context(plan, "/".join(path), hsms, active_run.env.acts_as, gate.facts)
+    if context:
+        request["context"] = dict(context)
+        if _may_rejection_end_run(state):
+            request["context"]["reject_ends_run"] = True
+    if asked_again:
+        request.setdefault("context", {})["asked_again"] = asked_again
+    if returns.written_off:
+        request.setdefault("context", {})["written_off"] = returns.written_off
+    if is_source_recorded:
+        request.setdefault("context", {})["source_from_inventory"] = True
+    admins = [effect.get("admins") for effect in context.get("effects", ())]
+    mentions = [facts, request["findings"], admins]
+    if names := find_principal_names(active_run, mentions, backup_identity):
+        request.setdefault("context", {})["names"] = names
+    if plan.cloud.name in NATIONAL_GRAPH_HOSTS:
+        request.setdefault("context", {})["cloud"] = plan.cloud.name
+    request["digest"] = digest(request)
+    record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
+
+
+async def _is_source_from_inventory(
+    active_run: RunContext, step_id: str, facts: JsonObject, reads: CachedReads
+) -> bool:
+    """Whether a gate shows the source HSM as its inventory has it, and not as Azure does."""
+    if not facts.get("source-hsm", {}).get("exists"):
+        return False
+    # Both facts come from one cached read.
+    other_facts = await read_step_facts(active_run, step_id, ("source-unknown",), reads)
+    return bool(other_facts["source-unknown"].get("from_inventory"))
+
+
+def _given_value_warning(value: GivenValue) -> Finding:
+    """Return the warning that shows approvers an output which a person gave with `--set`."""
+    return warn(
+        "given-value",
+        f"a person gave the output {value.name} of step {value.step} ({value.run}): {value.text}",
+        "The next switch or irreversible step uses this value. Approve only if it is right.",
+    )
+
+
+def _may_rejection_end_run(state: RunState) -> bool:
+    """Whether a rejection may end the run, and delete what it has created while people decide.
+
+    That is so only in a runbook with `clean_up_until`, until the step that it names has sent its
+    request or is done.
+    """
+    until_step = state.steps.get(state.clean_up_until)
+    if until_step is None:
+        return False
+    return not until_step.sends and not until_step.status.is_done
+
+
+def unverified_terms(env: Environment, state: RunState, step_id: str, gate: Gate) -> dict[str, Any]:
+    """Return the fields that a gate's request gets if an unverified person has driven the run.
+
+    An unverified person is one without an admitted operator's key. The fields name that person
+    and, if they still have to be confirmed, raise the required approvals to two. The result is
+    empty if only verified operators have driven the run.
+    """
+    operator = state.unverified
+    if operator is None:
+        return {}
+    # Approvers sign the key, so nobody else can use their approvals to call the custodians.
+    terms: dict[str, Any] = {UNVERIFIED: operator.to_json()}
+    if gate.approvals < TWO_PEOPLE and _needs_second_person(env, state, step_id, operator.keyid):
+        terms |= {"approvals": TWO_PEOPLE, SECOND_PERSON: True}
+    return terms
+
+
+def _needs_second_person(env: Environment, state: RunState, step_id: str, keyid: str) -> bool:
+    """Whether this gate needs two approvals, because an unverified person drives the run.
+
+    Parameters:
+        keyid: that person's key; empty if they have none.
+    """
+    if state.run_class is RunClass.TABLETOP:
+        return False  # a tabletop changes nothing
+    if env.standing is not None and state.run_class is not RunClass.INCIDENT:
+        _, standing = read_standing(env.standing)
+        if standing.step == step_id:
+            # Its signer has approved this gate for runs that nobody attends, whoever starts them.
+            return False
+    for run_state in _run_and_ancestors(env, state):
+        if any(confirms_operator(step_state, keyid) for step_state in run_state.steps.values()):
+            return False  # two people have confirmed this person at another gate
+    return True
+
+
+def _run_and_ancestors(env: Environment, state: RunState) -> Iterator[RunState]:
+    """Yield the state of a run, then that of each parent up to the root."""
+    yield state
+    while parent := state.first_record["parent"]:
+        state = read_state(env.store, parent)
+        yield state

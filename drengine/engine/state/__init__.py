@@ -1,0 +1,1 @@
+"""Define the records of a journal (`records`) and the state that follows from them (`run`)."""

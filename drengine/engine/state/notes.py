@@ -1,0 +1,116 @@
+"""Describe what people add to a run's record: times of the incident, and notes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from typing import Any, Final
+
+from drengine.common.times import instant_ms
+
+TIMES: Final[Mapping[str, str]] = {
+    "incident_at": "began",
+    "detected_at": "detected",
+    "declared_at": "declared",
+    "normal_at": "normal again",
+}
+"""The field of a note that holds a time of the incident -> the event at that time."""
+
+DAILY_CHECK: Final = "check"
+"""The kind of initiator of the runs that `drengine check` starts, and cancels if they fail."""
+
+SEALED: Final = "sealed"
+"""The name of the document that records that a run's evidence bundle was sealed."""
+
+NOTED: Final = "noted_ms"
+"""The field that only a person's note has: when they wrote it."""
+
+BY_PROBE: Final = "probe"
+BY_ASSUMED_PROBE: Final = "assumed probe"  # a drill in the lab runs none
+BY_RECOVER: Final = "recover"
+
+_LONGEST_TASK: Final = 1_000
+
+
+def done_text(task: str, note: str = "") -> str:
+    """Return the text of a note that marks one of a run's manual tasks as done."""
+    line = " ".join(task.split())
+    if len(line) > _LONGEST_TASK:
+        line = f"{line[: _LONGEST_TASK - 1]}…"
+    return f"Done: {line}\n{note.strip()}".strip()
+
+
+@dataclass(frozen=True, slots=True)
+class NoteFacts:
+    """What a person saw or did during a run, in their own words.
+
+    Attributes:
+        at_ms: when they wrote it.
+        recorded_ms, recorded_wall_ms: when record `seq` was written, by the two clocks of `Moment`.
+        sha256, size_bytes, file: of the attached file; empty and 0 without one.
+        page, served_by: where a passkey signed it, and on which machine; empty if none did.
+    """
+
+    run: str
+    seq: int
+    at_ms: int
+    recorded_ms: int
+    recorded_wall_ms: int
+    actor: str
+    words: str
+    sha256: str
+    size_bytes: int
+    file: str
+    page: str = ""
+    served_by: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class TimeFacts:
+    """The time of one event of the incident, other than its start.
+
+    Attributes:
+        what: `detected`, `declared` or `normal again`.
+        named_by: who gave the time; for a declaration without one, who approved the first gate.
+    """
+
+    what: str
+    at_ms: int
+    named_by: str
+
+
+@dataclass(frozen=True, slots=True)
+class FoundLoss:
+    """What was known about a loss when its recovery was planned. An unknown member is empty.
+
+    Attributes:
+        state: the state of the HSM, as the rest of a sentence that begins with its name.
+        deleted_at, noticed_at: UTC text.
+        deleted_by: the caller in Azure's activity log.
+        noticed_by: `BY_PROBE`, `BY_ASSUMED_PROBE` or `BY_RECOVER`.
+    """
+
+    hsm: str = ""
+    state: str = ""
+    deleted_at: str = ""
+    deleted_by: str = ""
+    noticed_at: str = ""
+    noticed_by: str = ""
+
+    @property
+    def deleted_ms(self) -> int | None:
+        """When the HSM was deleted; None if unknown."""
+        return instant_ms(self.deleted_at)
+
+    @property
+    def began_by_ms(self) -> int | None:
+        """The deletion or the noticing, whichever came first. The loss can't have begun later."""
+        return min(filter(None, (self.deleted_ms, instant_ms(self.noticed_at))), default=None)
+
+    @classmethod
+    def from_summary(cls, summary: Mapping[str, Any]) -> FoundLoss:
+        """Return what a plan's summary records about the loss."""
+        recorded = summary.get("loss")
+        values = recorded if isinstance(recorded, Mapping) else {}
+        texts = (values.get(member.name) for member in fields(cls))
+        return cls(*(text if isinstance(text, str) else "" for text in texts))

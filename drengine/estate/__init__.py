@@ -1,0 +1,1 @@
+"""Describe HSMs and their consumers."""

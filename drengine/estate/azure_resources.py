@@ -1,0 +1,812 @@
+"""Describe what is read from Azure.
+
+Only fields that a decision or the evidence needs are here. Thumbprints are compared in upper
+case, resource ids and host names in lower case.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64decode
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, fields, replace
+from enum import StrEnum
+from typing import Any, Final, TypeVar, cast
+
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import AzureError
+from drengine.common.ids import region_key
+from drengine.common.times import utc_seconds
+from drengine.estate.inventory import HsmEntry, KeyEntry, RoleEntry
+from drengine.estate.stopped_consumers import is_stopped
+
+
+class Fact:
+    """Mixin: a frozen dataclass that can be written into the journal."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact as plain JSON."""
+        return asdict(self)  # type: ignore[call-overload, no-any-return]
+
+
+class OperationKind(StrEnum):
+    """How a long-running operation is polled."""
+
+    ARM = "arm"  # Azure-AsyncOperation or Location URL of the resource manager
+    HSM_JOB = "hsm_job"  # /backup/{job}/pending or /restore/{job}/pending
+    SD_UPLOAD = "sd_upload"  # the singleton /securitydomain/upload/pending
+    SD_DOWNLOAD = "sd_download"  # the singleton /securitydomain/download/pending
+
+
+@dataclass(frozen=True, slots=True)
+class Operation(Fact):
+    """A long-running operation, enough to re-attach to it on another host.
+
+    Attributes:
+        url: the status URL as the service returned it; only the service's own host may be polled.
+        job: the job id, if there is one.
+        resource: the URL or id of the resource that it works on.
+        request_id: the service's id of the request that started it.
+        retry_after_ms: the `Retry-After` of the response to that request; None if it had none.
+    """
+
+    kind: OperationKind
+    url: str
+    job: str = ""
+    resource: str = ""
+    request_id: str = ""
+    retry_after_ms: int | None = None
+
+    @staticmethod
+    def from_json(doc: JsonObject) -> Operation:
+        """Return the operation that a journal body describes."""
+        retry_after_ms = doc.get("retry_after_ms")
+        return Operation(
+            kind=OperationKind(str(doc["kind"])),
+            url=str(doc["url"]),
+            job=str(doc.get("job", "")),
+            resource=str(doc.get("resource", "")),
+            request_id=str(doc.get("request_id", "")),
+            retry_after_ms=retry_after_ms if isinstance(retry_after_ms, int) else None,
+        )
+
+
+class OperationState(StrEnum):
+    """The state of an operation."""
+
+    RUNNING = "running"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    LOST = "lost"  # the status URL is gone (404): read the resource instead
+
+
+@dataclass(frozen=True, slots=True)
+class OperationStatus(Fact):
+    """The response to a poll.
+
+    Attributes:
+        result: the relevant part of the final response, such as the URL of a backup's folder.
+        retry_after_ms: the response's `Retry-After`; None if it had none.
+        hint: what to do about a failure, if the action knows more than the error code says.
+        patience_ms: how long to retry a failure that the action knows to be temporary.
+        commands: those in `hint` that remove the cause.
+        traits: those of the step's error, if the operation has failed.
+    """
+
+    state: OperationState
+    detail: str = ""
+    error_code: str = ""
+    result: str = ""
+    retry_after_ms: int | None = None
+    hint: str = ""
+    patience_ms: int = 0
+    commands: tuple[str, ...] = ()
+    traits: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class HsmResource(Fact):
+    """A Managed HSM as the resource manager shows it.
+
+    Source: Microsoft.KeyVault/managedHSMs.
+
+    Attributes:
+        regions: short names of the additional regions that it was extended to.
+        region_states: each of these -> its provisioning state; see `serving_regions`.
+        private_endpoints: ids of the private endpoints whose connection was approved.
+        created_at: UTC text; empty if the service does not return it.
+        created_by: a user's sign-in name or an application's id; empty if unknown.
+    """
+
+    id: str
+    name: str
+    resource_group: str
+    location: str
+    uri: str
+    provisioning_state: str
+    status_message: str
+    activation_status: str
+    purge_protection: bool
+    soft_delete_days: int
+    tenant: str
+    admins: tuple[str, ...]
+    identities: tuple[str, ...] = ()
+    tags: dict[str, str] = field(default_factory=dict)
+    network: dict[str, Any] = field(default_factory=dict)
+    public_access: str = "Enabled"
+    sku: str = ""
+    regions: tuple[str, ...] = ()
+    private_endpoints: tuple[str, ...] = ()
+    created_at: str = ""
+    region_states: dict[str, str] = field(default_factory=dict)
+    created_by: str = ""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without its creator, which inventories and journals don't record."""
+        return {name: value for name, value in asdict(self).items() if name != "created_by"}
+
+    @property
+    def all_regions(self) -> tuple[str, ...]:
+        """The short names of its regions, the primary first."""
+        return tuple(dict.fromkeys((region_key(self.location), *self.regions)))
+
+
+def hsm_entry(hsm: HsmResource) -> HsmEntry:
+    """Return an HSM as an inventory records it."""
+    return cast("HsmEntry", hsm.to_json())
+
+
+@dataclass(frozen=True, slots=True)
+class DeletedHsm(Fact):
+    """A soft-deleted Managed HSM; recovering it is cheaper than rebuilding it."""
+
+    name: str
+    location: str
+    deletion_date: str
+    scheduled_purge_date: str
+    purge_protection: bool
+    hsm_id: str
+    tags: dict[str, str] = field(default_factory=dict)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without the tags, which are not part of what people approve."""
+        return {name: value for name, value in asdict(self).items() if name != "tags"}
+
+
+@dataclass(frozen=True, slots=True)
+class HsmDeletion(Fact):
+    """An entry of the activity log: someone deleted a Managed HSM.
+
+    Attributes:
+        at: UTC text.
+        by: the caller as the log names it; may be empty.
+        earlier: when the earlier deletions with this id began, as far as the log was read.
+    """
+
+    hsm_id: str
+    at: str
+    by: str
+    earlier: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The name of the HSM, as the log writes it."""
+        return self.hsm_id.rsplit("/", 1)[-1]
+
+
+_Hsm = TypeVar("_Hsm", HsmResource, DeletedHsm, HsmDeletion)
+
+
+def find_named(hsms: Iterable[_Hsm], name: object) -> _Hsm | None:
+    """Return the HSM with a name, ignoring case; None if there is none."""
+    return next((hsm for hsm in hsms if hsm.name.lower() == str(name).lower()), None)
+
+
+@dataclass(frozen=True, slots=True)
+class NameCheck(Fact):
+    """The response of checkMhsmNameAvailability."""
+
+    available: bool
+    reason: str = ""
+    message: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class HsmOffer(Fact):
+    """Whether a subscription may create Managed HSMs, and where.
+
+    Attributes:
+        registration: the registration state of the provider Microsoft.KeyVault, such as
+            `Registered`.
+        regions: short names, sorted; empty if the provider does not list them.
+    """
+
+    registration: str
+    regions: tuple[str, ...]
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the provider may accept requests: it is registered, registering, or has no state.
+
+        While it is registering, it accepts requests in the regions that are already done. Source:
+        "Azure resource providers and types", registration state.
+        """
+        return self.registration.lower() in ("", "registered", "registering")
+
+
+@dataclass(frozen=True, slots=True)
+class Permission(Fact):
+    """What one role assignment of the caller allows at a scope.
+
+    Attributes:
+        actions: as role definitions write them: `Microsoft.KeyVault/managedHSMs/*`.
+        not_actions: the exceptions to `actions`; another assignment may still allow them.
+    """
+
+    actions: tuple[str, ...]
+    not_actions: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NewHsm:
+    """The settings of an HSM to create. Source: PUT Microsoft.KeyVault/managedHSMs."""
+
+    resource_group: str
+    name: str
+    location: str
+    tenant: str
+    admins: tuple[str, ...]
+    purge_protection: bool
+    soft_delete_days: int
+    sku: str = "Standard_B1"
+    identities: tuple[str, ...] = ()
+    tags: dict[str, str] = field(default_factory=dict)
+    network: dict[str, Any] = field(default_factory=dict)
+    public_access: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TransferKey:
+    """The security-domain exchange key. Source: GET /securitydomain/upload."""
+
+    certificate_der: bytes
+    x5t_256: str
+
+
+@dataclass(frozen=True, slots=True)
+class StorageTarget:
+    """Where an HSM reads or writes a backup.
+
+    Attributes:
+        container_url: `https://ACCOUNT.blob.SUFFIX/CONTAINER`.
+        sas: the token without a leading `?`; None means the HSM's managed identity.
+    """
+
+    container_url: str
+    sas: Any | None = None  # common.secret.Secret; Any keeps this module free of it
+
+
+@dataclass(frozen=True, slots=True)
+class KeyVersion(Fact):
+    """One version of a key: public parts and attributes only.
+
+    Attributes:
+        n, e: RSA public parts as base64url; x, y, crv: EC's. Empty if the kind has none.
+        created, updated, nbf, exp: epoch seconds, None if unset.
+        external: id of the key outside Azure that it represents, empty for any other key, None
+            if the HSM's API version does not return it.
+        exportable: whether the private key can be released to a trusted environment.
+    """
+
+    name: str
+    version: str
+    kid: str
+    kty: str
+    key_ops: tuple[str, ...]
+    enabled: bool
+    created: int | None = None
+    updated: int | None = None
+    nbf: int | None = None
+    exp: int | None = None
+    n: str = ""
+    e: str = ""
+    crv: str = ""
+    x: str = ""
+    y: str = ""
+    recovery_level: str = ""
+    tags: dict[str, str] = field(default_factory=dict)
+    external: str | None = ""
+    exportable: bool = field(default=False, compare=False)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without `exportable`, which inventories and approved facts lack."""
+        # `asdict` copies each value, which is too slow for the versions of a full HSM.
+        document = {member.name: getattr(self, member.name) for member in fields(self)}
+        del document["exportable"]
+        return {**document, "tags": dict(self.tags)}
+
+    @property
+    def bits(self) -> int:
+        """The length of an RSA key; 0 if its public part was not returned."""
+        return int.from_bytes(urlsafe_b64decode(f"{self.n}==="), "big").bit_length()
+
+    @property
+    def validity_seconds(self) -> int | None:
+        """The validity period for a key that replaces this one; None if this one never expires.
+
+        It is this version's own period from creation to expiry, or a year if that can't be
+        computed.
+        """
+        if self.exp is None:
+            return None
+        if self.created is None or self.exp <= self.created:
+            return DEFAULT_VALIDITY_SECONDS
+        return self.exp - self.created
+
+
+def key_entry(key: KeyVersion) -> KeyEntry:
+    """Return the full entry, as opposed to a short one, that an inventory has for a key version."""
+    return cast("KeyEntry", key.to_json())
+
+
+LARGEST_AES_BITS: Final = 256
+"""The size of a new version of an AES key. Azure doesn't show the size of an existing one."""
+
+DEFAULT_VALIDITY_SECONDS: Final = 365 * 86_400
+"""The validity period of a new key if no earlier key shows one.
+
+The Azure landing zone policy `Enforce-GR-KeyVault` denies HSM keys that have no expiry date, or
+less than 90 days left.
+"""
+
+
+def expiry_after(validity_seconds: int | None, now_ms: int) -> int | None:
+    """Return when a key that is created now expires, in epoch seconds; None for never."""
+    return None if validity_seconds is None else now_ms // 1000 + validity_seconds
+
+
+def expiry_text(validity_seconds: int | None, now_ms: int) -> str:
+    """Return when a key that is created now expires, as UTC text; empty for never."""
+    expires = expiry_after(validity_seconds, now_ms)
+    return "" if expires is None else utc_seconds(1000 * expires)
+
+
+REPLICATED_MS: Final = 6 * 60_000
+"""The longest time that a write takes to reach the other region.
+
+Source: Azure's documentation on replication.
+"""
+
+SQL_KEY_BITS: Final = (2048, 3072)
+"""The lengths of RSA keys that Azure SQL accepts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Vault(Fact):
+    """A Key Vault vault.
+
+    Attributes:
+        uri: the URI of its data plane, without a trailing slash.
+        uses_roles: whether it uses Azure RBAC, and not access policies.
+        policies: the object id of a principal, in lower case -> its key permissions.
+        lets_in: whether managed instances can pass its firewall: it is public, allows trusted
+            services, or has an approved private endpoint.
+        premium: whether it has the Premium tier, which HSM-protected keys need.
+    """
+
+    id: str
+    name: str
+    location: str
+    uri: str
+    tenant: str
+    purge_protection: bool
+    uses_roles: bool = False
+    policies: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    lets_in: bool = True
+    premium: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class RoleAssignment(Fact):
+    """A local role assignment of an HSM. Roles are compared by GUID, never by name."""
+
+    name: str
+    scope: str
+    role: str
+    principal: str
+
+
+def role_entry(assignment: RoleAssignment) -> RoleEntry:
+    """Return a role assignment as an inventory records it."""
+    return cast("RoleEntry", assignment.to_json())
+
+
+@dataclass(frozen=True, slots=True)
+class BlobItem(Fact):
+    """A blob as a listing shows it.
+
+    Attributes:
+        modified_ms: when it was last written; 0 if the listing does not contain it.
+        archived: whether it is in the archive tier, where it can't be read.
+    """
+
+    name: str
+    size: int
+    etag: str = ""
+    modified_ms: int = 0
+    archived: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Instance(Fact):
+    """A SQL Managed Instance."""
+
+    id: str
+    name: str
+    resource_group: str
+    location: str
+    state: str
+    tier: str
+    fqdn: str
+    principals: tuple[str, ...]
+    """Object ids of its identities that may use keys, the primary one first."""
+    tags: dict[str, str] = field(default_factory=dict, hash=False)
+    key_id: str = field(default="", compare=False)
+    """The URI of its protector, if the instance's own document shows it.
+
+    For a stopped instance, this is the only key that can be read.
+    """
+    backup_redundancy: str = field(default="", compare=False)
+    """Where its backups are stored: `Local`, `Zone`, `Geo` or `GeoZone`; empty if unknown."""
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether it is stopped, or is still stopping or starting."""
+        return is_stopped(self.state)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without `key_id`: the protector is read and recorded separately."""
+        return {name: value for name, value in asdict(self).items() if name != "key_id"}
+
+
+@dataclass(frozen=True, slots=True)
+class InstanceKey(Fact):
+    """A key that an instance has linked (a "key row"); `uri` is empty if service-managed."""
+
+    name: str
+    type: str
+    uri: str
+    thumbprint: str
+    created: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Protector(Fact):
+    """The TDE protector of an instance or server.
+
+    Attributes:
+        used_uri: the version that it uses now, if `uri` has none and Azure reports it.
+    """
+
+    key_name: str
+    type: str
+    uri: str
+    thumbprint: str
+    auto_rotation: bool
+    used_uri: str = ""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact as approvers sign it. A server's `used_uri` is stored as a `Consumer`."""
+        document = asdict(self)
+        del document["used_uri"]
+        return document
+
+    def with_row(self, rows: Iterable[InstanceKey]) -> Protector:
+        """Return the protector, with a missing URI or thumbprint taken from the key of its name.
+
+        Parameters:
+            rows: the keys that its instance has linked.
+        """
+        for row in rows:
+            if row.name.lower() == self.key_name.lower():
+                return replace(
+                    self, uri=self.uri or row.uri, thumbprint=self.thumbprint or row.thumbprint
+                )
+        return self
+
+
+@dataclass(frozen=True, slots=True)
+class Database(Fact):
+    """A managed database and, if it is Inaccessible, why.
+
+    Attributes:
+        created: UTC text, which distinguishes it from another database of the same name; empty if
+            the service does not return it.
+        restorable_since: UTC text of its earliest restore point; empty if it has none yet.
+        has_own_key: whether it has a database-level key, in place of its server's protector.
+    """
+
+    name: str
+    status: str
+    reason_code: str = ""
+    reason: str = ""
+    reason_kind: str = ""
+    reason_key: str = ""
+    tags: dict[str, str] = field(default_factory=dict, hash=False)
+    created: str = ""
+    restorable_since: str = field(default="", compare=False)
+    has_own_key: bool = False
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact without the restore point, which moves daily and would void approvals.
+
+        Only managed databases are stored, and none of them has a key of its own.
+        """
+        document = asdict(self)
+        del document["restorable_since"], document["has_own_key"]
+        return document
+
+
+@dataclass(frozen=True, slots=True)
+class KeptBackup(Fact):
+    """Backups of a database that Azure keeps.
+
+    Attributes:
+        since: UTC text: when the first of them was taken.
+        until: UTC text: when the last of them is deleted; empty for point-in-time backups, which
+            Azure deletes day by day.
+        database_created: UTC text; empty if Azure doesn't show it.
+    """
+
+    database: str
+    since: str
+    until: str = ""
+    database_created: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyLoss(Fact):
+    """An entry of the activity log: a database became inaccessible because its key was missing.
+
+    Attributes:
+        instance: the name of its instance, in lower case.
+        at: UTC text.
+        ended: whether its auto-heal window has ended.
+        healed_at: when the database was next made accessible; empty if the log doesn't show that.
+    """
+
+    instance: str
+    database: str
+    at: str
+    ended: bool
+    healed_at: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverGroup(Fact):
+    """An instance failover group as one region sees it; ids swap after a failover.
+
+    Attributes:
+        policy: the properties that creating it again needs, as `group_policy` returns them.
+    """
+
+    id: str
+    name: str
+    resource_group: str
+    location: str
+    role: str
+    state: str
+    primary: str
+    secondary: str
+    partner_location: str = ""
+    policy: dict[str, Any] = field(default_factory=dict, hash=False)
+
+
+def group_policy(properties: object) -> dict[str, Any]:
+    """Return the settings among a failover group's properties, named as in Azure's PUT.
+
+    Only known fields with valid values are taken, so a recorded policy can be passed, too.
+    The result is empty if the failover policy isn't known.
+    """
+    settings = _as_dict(properties)
+    read_write = _as_dict(settings.get("readWriteEndpoint"))
+    read_only = _as_dict(settings.get("readOnlyEndpoint"))
+    failover = _match_choice(read_write.get("failoverPolicy"), "Manual", "Automatic")
+    if not failover:
+        return {}
+    policy: dict[str, Any] = {"readWriteEndpoint": {"failoverPolicy": failover}}
+    grace_minutes = read_write.get("failoverWithDataLossGracePeriodMinutes")
+    if failover == "Automatic" and type(grace_minutes) is int and grace_minutes > 0:
+        policy["readWriteEndpoint"]["failoverWithDataLossGracePeriodMinutes"] = grace_minutes
+    if read_only_failover := _match_choice(read_only.get("failoverPolicy"), "Disabled", "Enabled"):
+        policy["readOnlyEndpoint"] = {"failoverPolicy": read_only_failover}
+    if secondary_type := _match_choice(settings.get("secondaryType"), "Geo", "Standby"):
+        policy["secondaryType"] = secondary_type
+    return policy
+
+
+def _as_dict(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def _match_choice(value: object, *allowed: str) -> str:
+    """Return the allowed word that equals `value`, ignoring case; empty if none does."""
+    return next((word for word in allowed if word.lower() == str(value).lower()), "")
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceGroup:
+    """A resource group, and the short name of the region that stores its metadata."""
+
+    id: str
+    location: str
+
+
+@dataclass(frozen=True, slots=True)
+class ManagedIdentity:
+    """A user-assigned managed identity.
+
+    Attributes:
+        principal: its object id.
+        location: the short name of its region.
+        isolation_scope: `Regional` if it can be assigned only in that region, or `None`; empty if
+            Azure didn't return it.
+    """
+
+    id: str
+    principal: str
+    location: str = ""
+    isolation_scope: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class StorageAccount(Fact):
+    """A storage account, as far as its settings matter to an HSM.
+
+    Attributes:
+        shuts_out: whether its firewall default is Deny, with no exception for trusted services.
+        in_perimeter: whether a network security perimeter controls access instead.
+        immutable: whether an immutability policy of the account applies to every new blob.
+        sas_lasts_ms: the longest SAS lifetime that it accepts; None if there is no limit.
+        location: its primary region.
+        sku: such as `Standard_LRS`; empty if it is not known.
+        key_vault: the address of the vault or HSM with its encryption key; empty for Microsoft's.
+        shared_keys: whether it accepts a SAS that is signed with an account key.
+        is_private: whether public access is disabled, or its firewall default is Deny.
+        primary_is_lost: whether Azure reports its primary region as unavailable.
+        key_name: the name of its encryption key in `key_vault`.
+    """
+
+    id: str
+    shuts_out: bool
+    in_perimeter: bool = False
+    immutable: bool = False
+    sas_lasts_ms: int | None = None
+    location: str = ""
+    sku: str = ""
+    key_vault: str = ""
+    shared_keys: bool = True
+    is_private: bool = False
+    primary_is_lost: bool = False
+    key_name: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Consumer(Fact):
+    """A resource other than a SQL Managed Instance that uses a key of an HSM.
+
+    Attributes:
+        type: the resource type in lower case, such as `microsoft.compute/diskencryptionsets`.
+        subscription: the id of its subscription, which may differ from the signed-in one.
+        key_uri: has no version if the resource follows the newest one, and is only the HSM's
+            address if the key is not known.
+        used_uri: the version that it uses now, if `key_uri` has none and Azure reports it.
+        linked: every key of the HSM that it refers to, such as older ones that its backups need.
+        principals: object ids of its identities, the one that uses the key first.
+        state: its provisioning state; empty if it is not known.
+        first: whether it is tagged as needed by others, so that it is switched before them.
+        key_settings: `PATH=VALUE` of each property that has the HSM's address or belongs with it.
+        auto_rotation: whether a SQL server's protector rotates; None if it is not known.
+    """
+
+    id: str
+    type: str
+    name: str
+    resource_group: str
+    location: str
+    subscription: str
+    key_uri: str
+    principals: tuple[str, ...] = ()
+    state: str = ""
+    first: bool = False
+    used_uri: str = ""
+    linked: tuple[str, ...] = ()
+    key_settings: tuple[str, ...] = ()
+    auto_rotation: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Exchange(Fact):
+    """One HTTP request and its response, redacted as the evidence keeps them.
+
+    Attributes:
+        path: the path and allow-listed query keys, which never include a SAS signature.
+        status: 0 if there was no response.
+        request_id: the service's id; client_request_id: that of the client.
+        ms: its duration in wall-clock milliseconds.
+        sent: whether the request changes something and carried a bearer token.
+        ahead_ms: how far this host's clock was ahead of the service's, within about a second; None
+            if the response has no date.
+    """
+
+    method: str
+    host: str
+    path: str
+    status: int
+    request_id: str
+    client_request_id: str
+    ms: int
+    sent: bool
+    body_sha256: str = ""
+    ahead_ms: int | None = None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the exchange as the journal holds it."""
+        document = asdict(self)
+        if self.ahead_ms is None:
+            del document["ahead_ms"]
+        return document
+
+
+def is_by_firewall(refusal: str) -> bool:
+    """Whether an error text says that an HSM's firewall refused the caller's address."""
+    return "Client address" in refusal
+
+
+def is_by_policy(refusal: str) -> bool:
+    """Whether an error text says that a policy refused a request.
+
+    The policy may be the tenant's, or Azure's own policy for regions.
+    """
+    return any(phrase in refusal.lower() for phrase in ("disallowedby", "disallowed by"))
+
+
+@dataclass(frozen=True, slots=True)
+class HsmTrace:
+    """Whether one HSM exists, is soft-deleted or is gone, as far as Azure shows it.
+
+    At most one of `live`, `deleted` and `why_unknown` is set.
+
+    Attributes:
+        is_name_available: the result of the name check; None if there is none.
+        why_unknown: what could not be read, and which permission is needed to read it.
+        is_silent: its region doesn't respond. That doesn't mean that it is lost. If a person has
+            declared it lost, `live` is what its inventory has recorded.
+        failure: the error behind `why_unknown`, if a later read may succeed and is worth the wait.
+    """
+
+    live: HsmResource | None = None
+    deleted: DeletedHsm | None = None
+    is_name_available: bool | None = None
+    why_unknown: str = ""
+    is_silent: bool = False
+    failure: AzureError | None = None
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether there is evidence that the HSM neither exists nor can be undeleted."""
+        return not (self.live or self.deleted or self.why_unknown)
+
+
+@dataclass(frozen=True, slots=True)
+class HsmSurvey:
+    """The HSMs of every subscription that the caller can see.
+
+    Attributes:
+        subscriptions: the lower-case ids of the subscriptions that returned a list.
+        gaps: the error of each subscription that may have further HSMs.
+    """
+
+    live: Sequence[HsmResource] = ()
+    deleted: Sequence[DeletedHsm] = ()
+    subscriptions: frozenset[str] = frozenset()
+    gaps: Mapping[str, AzureError] = field(default_factory=dict)

@@ -1,0 +1,45 @@
+"""Decide whether the databases of a managed instance can be restored in another region.
+
+Source: "Automated backups in Azure SQL Managed Instance", backup storage redundancy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from drengine.estate.inventory import InstanceEntry, Inventory
+
+_IN_ONE_REGION: Final = ("local", "zone")
+
+
+def keeps_backups_in_region(instance: InstanceEntry) -> bool:
+    """Whether the instance's backups are known never to leave its region."""
+    return str(instance.get("backup_redundancy")).lower() in _IN_ONE_REGION
+
+
+def without_geo_backups(inventory: Inventory) -> frozenset[str]:
+    """Return the lower-case names of the recorded instances that allow no geo-restore."""
+    instances = filter(keeps_backups_in_region, inventory.get("instances") or ())
+    return frozenset(instance["name"].lower() for instance in instances)
+
+
+def describe_lost_instances(
+    region: str, instances: Collection[str], local_only: Collection[str]
+) -> Iterator[str]:
+    """Yield sentences on how the databases of a lost region's instances can be recovered.
+
+    Parameters:
+        local_only: the result of `without_geo_backups`.
+    """
+    restorable = [name for name in instances if name.lower() not in local_only]
+    if restorable:
+        yield (
+            f"Managed instances in {region}: {', '.join(restorable)}. The databases of one without"
+            " a failover partner need a geo-restore"
+        )
+    if others := [name for name in instances if name not in restorable]:
+        yield (
+            f"Managed instances whose backups never leave {region}: {', '.join(others)}. Without a"
+            " failover partner, their databases are unavailable until that region returns"
+        )

@@ -1,0 +1,75 @@
+"""Interpret Azure's key validation, in which a managed instance tries to use a key.
+
+Nothing else shows that an instance can't reach its HSM: Microsoft documents that it then becomes
+unavailable, although its databases may not become `Inaccessible`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from drengine.estate.azure_error_codes import KeyObstacle, list_codes_proving, look_up_code
+from drengine.runbook.types.findings import format_names
+
+_VALIDATE_ACTION: Final = "Microsoft.Sql/managedInstances/validateAzureKeyVaultEncryptionKey/action"
+
+NETWORK_CODES: Final = list_codes_proving(KeyObstacle.NETWORK)
+DENIED_CODES: Final = list_codes_proving(KeyObstacle.ROLE)
+
+UNTESTED: Final = "untested"
+"""The output of a validating step that says why it has no result; absent if it has one."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyValidation:
+    """The result of a validation. If both attributes are empty, the instance can use the key.
+
+    Attributes:
+        failure: the error code, if it proves that the instance can't use the key.
+        why_untested: why there is no result.
+    """
+
+    failure: str = ""
+    why_untested: str = ""
+
+    @classmethod
+    def of_error(cls, code: str) -> KeyValidation:
+        """Return the result of a validation that ended with an error, whose code may be empty."""
+        if look_up_code(code).proves:
+            return cls(failure=code)
+        if code == "AuthorizationFailed":
+            return cls(why_untested=f"this account lacks the permission {_VALIDATE_ACTION}")
+        return cls(why_untested=f"Azure's key validation gave no result ({code or 'no code'})")
+
+
+def describe_failure(code: str) -> str:
+    """Return a clause that says why an instance's validation has failed."""
+    if code in NETWORK_CODES:
+        return f"it can't reach the HSM (Azure's key validation reports {code})"
+    return f"it can't use its key (Azure's key validation reports {code})"
+
+
+def describe_untested(instances: Sequence[str], why: str) -> str:
+    """Return a clause that says which instances were not tested, and why."""
+    return f"the connection of {format_names(instances)} to the HSM was not tested, because {why}"
+
+
+def advise_on_failure(code: str, host: str) -> str:
+    """Return who must do what about a failed validation, as a clause. `host` is the HSM's."""
+    obstacle = look_up_code(code).proves
+    if obstacle is KeyObstacle.NETWORK:
+        return (
+            f"network team: from its network {host} must resolve to the HSM's address, and port"
+            " 443 there be open: check the private DNS zone and its link, the network security"
+            " group and the routes"
+        )
+    if obstacle is KeyObstacle.FIREWALL:
+        return f"network team: let the instance through the firewall of {host}"
+    if obstacle is KeyObstacle.KEY:
+        return (
+            f"HSM administrator: check that the key version exists on {host}, is enabled, and"
+            " permits wrapKey and unwrapKey"
+        )
+    return "HSM administrator: check that the instance has an identity with a role on the key"

@@ -1,0 +1,480 @@
+"""List, for each type of resource, whether it can be switched to another HSM after a loss.
+
+If no public source answers that, the entry is "not confirmed".
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final, cast
+
+from drengine.common import shell
+from drengine.common.ids import part_of_id
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.inventory import ConsumerEntry
+
+AKS_CLUSTER: Final = "microsoft.containerservice/managedclusters"
+COSMOS_ACCOUNT: Final = "microsoft.documentdb/databaseaccounts"
+DISK_SET: Final = "microsoft.compute/diskencryptionsets"
+MANAGED_INSTANCE: Final = "microsoft.sql/managedinstances"
+MYSQL_SERVER: Final = "microsoft.dbformysql/flexibleservers"
+NETAPP_ACCOUNT: Final = "microsoft.netapp/netappaccounts"
+POSTGRES_SERVER: Final = "microsoft.dbforpostgresql/flexibleservers"
+SQL_DATABASE: Final = "microsoft.sql/servers/databases"
+SQL_SERVER: Final = "microsoft.sql/servers"
+STORAGE_ACCOUNT: Final = "microsoft.storage/storageaccounts"
+SCOPE: Final = "microsoft.storage/storageaccounts/encryptionscopes"
+
+SWITCHED: Final = (DISK_SET, SQL_SERVER, STORAGE_ACCOUNT)
+"""The types that a run switches, in this order.
+
+Disks come first: virtual machines need them to start, and other resources need what runs on those
+machines, such as domain controllers.
+"""
+
+
+KEY_CONFIRMED: Final = "KeyConfirmed"
+"""The state of a Cosmos DB account that reports access to its key."""
+
+FIRST_TAG: Final = "drengine-first"
+"""Set to `yes` on a resource that others need: the disk encryption set of domain controllers."""
+
+
+class Switch(StrEnum):
+    """Whether a consumer accepts a key of another HSM once its own HSM is lost."""
+
+    YES = "yes"
+    NO = "no"
+    NOT_CONFIRMED = "not confirmed"
+
+
+@dataclass(frozen=True, slots=True)
+class Kind:
+    """What is known about one type of consumer.
+
+    Attributes:
+        title: its name in the plural.
+        singular: its name in the singular.
+        why: why it can or cannot be switched after a loss.
+        page: the URL of the source for `why`.
+        is_regional: whether it accepts only an HSM in its own region.
+        change: the az command that changes its key, with placeholders such as `{group}`, `{name}`,
+            `{kid}`, `{vault}` and `{key}`. Empty if there is none.
+        key_property: `PATH=VALUE` of the property that has its key, for `{sets}` in `change`; used
+            if the consumer's own `key_settings` are not known.
+        was_refused: whether Azure is reported to have refused a switch, although `switch` is not
+            confirmed.
+    """
+
+    title: str
+    singular: str
+    switch: Switch
+    why: str
+    page: str
+    change: str = ""
+    is_regional: bool = False
+    key_property: str = ""
+    was_refused: bool = False
+
+
+_DOCS: Final = "https://learn.microsoft.com/azure/"
+_SQL_PAGE: Final = f"{_DOCS}azure-sql/database/transparent-data-encryption-byok-overview"
+_NO_SOURCE: Final = "no public source says whether it takes a new key without the old one"
+_SUPPORT_PAGE: Final = f"{_DOCS}security/fundamentals/encryption-customer-managed-keys-support"
+_GENERIC_UPDATE: Final = "az resource update --ids {id} --set {sets}"
+"""For kinds whose own command needs an extension, doesn't exist, or would keep the old key too."""
+
+_KEY_URL: Final = "encryption.customerManagedKeyEncryption.keyEncryptionKeyUrl={kid}"
+
+SENT_WITH_KEY: Final = frozenset(
+    {
+        *("primarykeyuri", "primaryuserassignedidentityid"),
+        *("geobackupkeyuri", "geobackupuserassignedidentityid"),
+        "keyvaultnetworkaccess",
+        "defaultidentity",
+    }
+)
+"""Properties next to a key's address that say how the key is used, in lower case."""
+
+KINDS: Final[dict[str, Kind]] = {
+    MANAGED_INSTANCE: Kind(
+        "SQL managed instances",
+        "SQL managed instance",
+        Switch.YES,
+        "another key with the same material is accepted",
+        _SQL_PAGE,
+        "az sql mi key create -g {group} --mi {name} --kid {kid} && az sql mi tde-key set"
+        " -g {group} --mi {name} -t AzureKeyVault --kid {kid}",
+    ),
+    DISK_SET: Kind(
+        "disk encryption sets",
+        "disk encryption set",
+        Switch.NOT_CONFIRMED,
+        "the page on disk encryption says that machines start again with a new key, and also that"
+        " the old key is needed until all is encrypted again",
+        f"{_DOCS}virtual-machines/disk-encryption",
+        "az disk-encryption-set update -g {group} -n {name} --key-url {kid}",
+        is_regional=True,
+    ),
+    SQL_SERVER: Kind(
+        "servers of SQL Database",
+        "SQL server",
+        Switch.YES,
+        "another key with the same material is accepted",
+        _SQL_PAGE,
+        # A database that has been inaccessible for 30 minutes doesn't come back with the key alone.
+        "az sql server key create -g {group} -s {name} --kid {kid} && az sql server tde-key set"
+        " -g {group} -s {name} -t AzureKeyVault --kid {kid}"
+        " && az sql server tde-key revalidate -g {group} -s {name}",
+    ),
+    STORAGE_ACCOUNT: Kind(
+        "storage accounts",
+        "storage account",
+        Switch.NOT_CONFIRMED,
+        "one user was refused, because the service reads the old key during the change; that key"
+        " probably had other material",
+        "https://github.com/Azure/azure-cli/issues/27644",
+        "az storage account update -g {group} -n {name} --encryption-key-source Microsoft.Keyvault"
+        " --encryption-key-vault {vault} --encryption-key-name {key}"
+        " --encryption-key-version {version}",
+        was_refused=True,
+    ),
+    SCOPE: Kind(
+        "encryption scopes of storage accounts",
+        "encryption scope",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        "az storage account encryption-scope update -g {group} --account-name {parent} -n {name}"
+        " -s Microsoft.KeyVault -u {kid}",
+    ),
+    SQL_DATABASE: Kind(
+        "SQL databases with a key of their own",
+        "SQL database",
+        Switch.YES,
+        "another key with the same material is accepted",
+        _SQL_PAGE,
+        "az sql db update -g {group} -s {parent} -n {name} --encryption-protector {kid}"
+        " --keys {kid}",  # see _change_database_key
+    ),
+    COSMOS_ACCOUNT: Kind(
+        "Cosmos DB accounts",
+        "Cosmos DB account",
+        Switch.NO,
+        "an account whose key is lost takes no other: only the old address brings it back, or"
+        " Microsoft's support",
+        f"{_DOCS}cosmos-db/cmk-troubleshooting-guide",
+        "az cosmosdb update -g {group} -n {name} --key-uri {versionless}",
+    ),
+    POSTGRES_SERVER: Kind(
+        "PostgreSQL flexible servers",
+        "PostgreSQL flexible server",
+        Switch.NO,
+        "a server that is inaccessible takes no other key, by the documents",
+        f"{_DOCS}postgresql/security/security-data-encryption",
+        "az postgres flexible-server update -g {group} -n {name} {server_keys}",
+        is_regional=True,
+    ),
+    MYSQL_SERVER: Kind(
+        "MySQL flexible servers",
+        "MySQL flexible server",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}mysql/flexible-server/concepts-customer-managed-key",
+        "az mysql flexible-server update -g {group} -n {name} {server_keys}",
+        is_regional=True,
+    ),
+    AKS_CLUSTER: Kind(
+        "AKS clusters",
+        "AKS cluster",
+        Switch.NO,
+        "a cluster uses the old and the new key together until its secrets are written again",
+        f"{_DOCS}aks/use-kms-etcd-encryption",
+        "az aks update -g {group} -n {name} --enable-azure-keyvault-kms"
+        " --azure-keyvault-kms-key-id {kid} --azure-keyvault-kms-key-vault-network-access"
+        " {network_access}",
+    ),
+    "microsoft.recoveryservices/vaults": Kind(
+        "Recovery Services vaults",
+        "Recovery Services vault",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}backup/encryption-at-rest-with-cmk",
+        "az backup vault encryption update -g {group} -n {name} --encryption-key-id {kid}",
+        is_regional=True,
+    ),
+    "microsoft.operationalinsights/clusters": Kind(
+        "Azure Monitor clusters",
+        "Azure Monitor cluster",
+        Switch.NOT_CONFIRMED,
+        "a new key address is the documented cure after a rotation, not after the loss of an HSM",
+        f"{_DOCS}azure-monitor/logs/customer-managed-keys",
+        "az monitor log-analytics cluster update -g {group} -n {name} --key-vault-uri {vault}"
+        " --key-name {key} --key-version {version}",
+        is_regional=True,
+    ),
+    "microsoft.eventhub/namespaces": Kind(
+        "Event Hubs namespaces",
+        "Event Hubs namespace",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}event-hubs/configure-customer-managed-key",
+        _GENERIC_UPDATE,
+        key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
+    ),
+    "microsoft.servicebus/namespaces": Kind(
+        "Service Bus namespaces",
+        "Service Bus namespace",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,
+        key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
+    ),
+    "microsoft.cognitiveservices/accounts": Kind(
+        "Azure OpenAI and other AI services",
+        "AI services account",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}ai-services/openai/encrypt-data-at-rest",
+        "az cognitiveservices account update -g {group} -n {name} --encryption"
+        """ '{{"keySource": "Microsoft.KeyVault", "keyVaultProperties": {{"""
+        """"keyVaultUri": "{vault}", "keyName": "{key}", "keyVersion": "{version}"}}}}'""",
+        is_regional=True,
+    ),
+    "microsoft.datafactory/factories": Kind(
+        "data factories",
+        "data factory",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}data-factory/enable-customer-managed-key",
+        _GENERIC_UPDATE,
+        is_regional=True,
+        key_property="encryption.vaultBaseUrl={vault}",
+    ),
+    "microsoft.dataprotection/backupvaults": Kind(
+        "Backup vaults",
+        "Backup vault",
+        Switch.NO,
+        "changing the key fails unless the old key is still valid and accessible",
+        f"{_DOCS}backup/encryption-at-rest-with-cmk-for-backup-vault",
+        _GENERIC_UPDATE,
+        key_property="securitySettings.encryptionSettings.keyVaultProperties.keyUri={kid}",
+    ),
+    "microsoft.cache/redisenterprise": Kind(
+        "Azure Managed Redis and Redis Enterprise caches",
+        "Redis cache",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        f"{_DOCS}redis/how-to-encryption",
+        _GENERIC_UPDATE,
+        is_regional=True,
+        key_property=_KEY_URL,
+    ),
+    "microsoft.databricks/workspaces": Kind(
+        "Databricks workspaces",
+        "Databricks workspace",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,  # it has up to three keys: for managed services, disks and the DBFS root
+    ),
+    "microsoft.maps/accounts": Kind(
+        "Azure Maps accounts",
+        "Azure Maps account",
+        Switch.NOT_CONFIRMED,
+        _NO_SOURCE,
+        _SUPPORT_PAGE,
+        _GENERIC_UPDATE,
+        key_property=_KEY_URL,
+    ),
+    NETAPP_ACCOUNT: Kind(
+        "NetApp accounts",
+        "NetApp account",
+        Switch.NOT_CONFIRMED,
+        f"{_NO_SOURCE}; each virtual network with volumes needs a private endpoint to the new HSM",
+        f"{_DOCS}azure-netapp-files/configure-customer-managed-keys-hardware",
+        "az netappfiles account change-key-vault -g {group} -n {name} --key-vault-uri {vault}"
+        " --key-name {key} --key-vault-resource-id {hsm_id} --key-vault-private-endpoints"
+        " '[{{virtual-network-id:VNET_ID,private-endpoint-id:NEW_ENDPOINT_ID}}]'",
+    ),
+    "microsoft.operationalinsights/workspaces": Kind(
+        "Log Analytics workspaces",
+        "Log Analytics workspace",
+        Switch.NOT_CONFIRMED,
+        "a workspace uses the key of its dedicated cluster, so the cluster is what is changed",
+        f"{_DOCS}azure-monitor/logs/customer-managed-keys",
+        "az monitor log-analytics workspace linked-service show -g {group} --workspace-name {name}"
+        " -n cluster   # shows the cluster",
+    ),
+}
+"""Resource type, in lower case -> what is known about it."""
+
+OTHER: Final = Kind("other resources", "resource", Switch.NOT_CONFIRMED, _NO_SOURCE, _SUPPORT_PAGE)
+
+
+def kind_of(consumer_type: str) -> Kind:
+    """Return what is known about a lower-case resource type; `OTHER` if it isn't in `KINDS`."""
+    return KINDS.get(consumer_type, OTHER)
+
+
+def as_consumer(doc: Mapping[str, Any]) -> Consumer:
+    """Return the consumer that a plan or an inventory describes."""
+    present_fields = {name: doc[name] for name in Consumer.__dataclass_fields__ if name in doc}
+    list_fields = {
+        name: tuple(doc.get(name) or ()) for name in ("principals", "linked", "key_settings")
+    }
+    return Consumer(**{**present_fields, **list_fields})
+
+
+def consumer_entry(consumer: Consumer) -> ConsumerEntry:
+    """Return a consumer as an inventory stores it, with whether it can be switched after a loss."""
+    kind = kind_of(consumer.type)
+    entry = cast("ConsumerEntry", consumer.to_json())
+    return {**entry, "switch_after_loss": kind.switch.value, "source": kind.page}
+
+
+def lacks_hsm_in_region(consumer: Consumer, regions: Collection[str]) -> bool:
+    """Whether a consumer cannot use an HSM because the HSM is not in the consumer's region.
+
+    This is only ever true for the types that accept no HSM in another region.
+
+    Parameters:
+        regions: short names of the HSM's regions. If empty (not known), the result is false.
+    """
+    is_regional = kind_of(consumer.type).is_regional
+    return is_regional and bool(regions) and consumer.location not in regions
+
+
+def only_names_hsm(consumer: Consumer) -> bool:
+    """Whether a resource has the HSM's address but uses no key, such as an availability test.
+
+    That is assumed if it is not of a known consumer type, has no identity, and names no key.
+    """
+    names_key = any("/keys/" in uri.lower() for uri in (consumer.key_uri, *consumer.linked))
+    return consumer.type not in KINDS and not consumer.principals and not names_key
+
+
+def uses_shared_identity(consumer: Consumer) -> bool:
+    """Whether a Cosmos DB account uses its key with the identity of the service, not its own."""
+    settings = (setting.lower() for setting in consumer.key_settings)
+    return "properties.defaultidentity=firstpartyidentity" in settings
+
+
+def change_command(consumer: Consumer, kid: str, subscription: str) -> str:
+    """Return the az command that changes a consumer's key.
+
+    If no such command is known for its type, the result is a command that only shows the resource.
+
+    Parameters:
+        kid: the new key's URI; parts that are not known are placeholders in capitals.
+        subscription: the subscription that az uses by default.
+    """
+    vault, _, key = kid.partition("/keys/")
+    name, _, version = key.partition("/")
+    parent_segments = {SQL_DATABASE: "servers", SCOPE: "storageAccounts"}
+    placeholders = {
+        "id": consumer.id,
+        "group": consumer.resource_group,
+        "name": consumer.id.rpartition("/")[2],
+        "parent": part_of_id(consumer.id, parent_segments.get(consumer.type, "")),
+        "kid": kid,
+        "versionless": f"{vault}/keys/{name or 'KEY'}",
+        "vault": vault.rstrip("/"),
+        "hsm": _host(kid).partition(".")[0],
+        "key": name or "KEY",
+        "version": version if name else "VERSION",  # empty: it follows the newest version
+    }
+    quoted = {word: shlex.quote(value) for word, value in placeholders.items()}
+    if consumer.subscription.lower() != subscription.lower():
+        quoted["group"] += f" --subscription {shlex.quote(consumer.subscription)}"
+    if consumer.type == SQL_DATABASE:
+        return _change_database_key(quoted, _host(consumer.key_uri), _host(kid))
+    kind = kind_of(consumer.type)
+    new_settings, other_settings = _move_key_settings(consumer, _host(kid))
+    if not new_settings and kind.key_property:  # an earlier inventory doesn't record the properties
+        path, _, value = kind.key_property.partition("=")
+        new_settings = {f"properties.{path}": value.format(**placeholders)}
+    if not kind.change or ("{sets}" in kind.change and not new_settings):
+        return f"az resource show --ids {quoted['id']}   # shows where the old address is"
+    sets = shlex.join(f"{path}={value}" for path, value in new_settings.items())
+    properties = {
+        path.rpartition(".")[2].lower(): value
+        for path, value in {**other_settings, **new_settings}.items()
+    }
+    return kind.change.format(
+        **quoted, sets=sets, **_property_options(properties, kid, quoted["hsm"])
+    )
+
+
+def _change_database_key(quoted: Mapping[str, str], old_host: str, new_host: str) -> str:
+    """Return the commands that switch a database with its own key. A failure stops the rest.
+
+    Its log and its backups need its earlier keys, which only `--expand-keys` shows. The shell
+    changes their host, because JMESPath can't replace a part of a string.
+    """
+    # The spaces make PowerShell quote the query for az.cmd, which fails on a bare parenthesis.
+    show = (
+        "az sql db show -g {group} -s {parent} -n {name} --expand-keys"
+        " --query 'keys | keys(@)' -o tsv"
+    ).format_map(quoted)
+    old, new = f"//{old_host}", f"//{new_host}"
+    if shell.IS_POWERSHELL:
+        read = f"$old_keys = {show}"
+        moved = f"@(@($old_keys) -match '{old}' -replace '{old}', '{new}')"
+    else:
+        read = f"old_keys=$({show})"
+        moved = shell.command('$(echo "$old_keys" | sed -n {})', f"s,{old},{new},p")
+    update = KINDS[SQL_DATABASE].change.format_map(quoted)
+    revalidate = "az sql db tde key revalidate -g {group} -s {parent} -d {name}".format_map(quoted)
+    return shell.and_then(read, shell.and_then(f"{update} {moved}", revalidate))
+
+
+def _host(uri: str) -> str:
+    return uri.partition("://")[2].partition("/")[0].partition(":")[0]
+
+
+def _move_key_settings(consumer: Consumer, host: str) -> tuple[dict[str, str], dict[str, str]]:
+    """Point a consumer's key settings at the HSM `host`; return two mappings of path -> value.
+
+    The first has the settings that named the consumer's current HSM, with `host` in its place. The
+    second has the other settings, unchanged.
+    """
+    new_settings, other_settings = {}, {}
+    for setting in consumer.key_settings:
+        path, _, value = setting.partition("=")
+        old_host = _host(value)
+        if old_host and old_host.lower() == _host(consumer.key_uri).lower():
+            new_settings[path] = value.replace(old_host, host, 1)
+        else:
+            other_settings[path] = value
+    return new_settings, other_settings
+
+
+def _property_options(properties: Mapping[str, str], kid: str, hsm: str) -> dict[str, str]:
+    """Return the values for `{server_keys}`, `{hsm_id}` and `{network_access}` in `Kind.change`.
+
+    They are shell text that repeats the consumer's identities, backup key and network access. An
+    identity that is not known is a placeholder in capitals.
+
+    Parameters:
+        properties: property name in lower case -> its value after the change.
+        kid: the new key's URI.
+        hsm: the name of the new HSM, quoted.
+    """
+    identity = properties.get("primaryuserassignedidentityid", "IDENTITY")
+    keys = ["--key", properties.get("primarykeyuri", kid), "--identity", identity]
+    if backup := properties.get("geobackupkeyuri"):
+        identity = properties.get("geobackupuserassignedidentityid", "BACKUP_IDENTITY")
+        keys += ["--backup-key", backup, "--backup-identity", identity]
+    hsm_id = f'"$(az keyvault show --hsm-name {hsm} --query id -o tsv)"'
+    access_options = {
+        "public": "Public",
+        "private": f"Private --azure-keyvault-kms-key-vault-resource-id {hsm_id}",
+    }
+    network_access = properties.get("keyvaultnetworkaccess", "").lower()
+    access = access_options.get(network_access, "Public   # or Private, as before")
+    return {"server_keys": shlex.join(keys), "hsm_id": hsm_id, "network_access": access}

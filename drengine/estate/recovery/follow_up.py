@@ -1,0 +1,96 @@
+"""Define the inputs and outputs that connect a recovery with its follow-up run.
+
+The follow-up run compares the estate with its inventory. It closes the recovery's manual tasks,
+and lists the items that are still missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from drengine.common.canonical_json import Json, sha256_hex
+from drengine.common.shell import command
+from drengine.engine.state.run import REJECTED, RunState, StepState
+from drengine.estate.recovery.missing_resources import Change
+from drengine.runbook.types.known_inputs import as_names
+
+ACCEPT_MISSING: Final = "accept_missing"
+"""The follow-up's input with the ids of the items that it leaves out."""
+
+EARLIER_RECOVERIES: Final = "earlier_recoveries"
+CHANGES_FACT: Final = "planned-changes"
+ACCEPTED_FACT: Final = "accepted-missing"
+
+TURNED_BACK_FACT: Final = "turned-back"
+"""This fact only informs approvers. It isn't read again, so it never voids an approval."""
+
+FAILOVER_GROUPS: Final = "failover-groups"
+ALL_KNOWN: Final = "*"
+"""Used in place of a kind: the inventory was complete, so anything it doesn't list didn't exist."""
+
+UNRECORDED: Final = "unrecorded"
+"""The comparison's output that lists the kinds of resources that the inventory doesn't record."""
+
+CONSUMERS: Final = "consumers"
+"""The kind of the tasks about a consumer's key."""
+
+PROTECTORS: Final = "protectors"
+"""The kind of the tasks about a managed instance's key."""
+
+CONTINUE_RECOVERY: Final = "To continue until the estate is protected: drengine recover"
+"""The remedy for an estate that isn't protected after an incident."""
+
+
+def protect_command(recovery: str, run_class: str, left_out: Collection[str] = ()) -> str:
+    """Return the command that plans the follow-up run of a recovery.
+
+    Parameters:
+        recovery: the id of the recovery's run.
+        left_out: the ids of missing items that the follow-up run is not to restore.
+    """
+    inputs = ["--input", f"recovery={recovery}"]
+    if left_out:
+        inputs += ["--input", f"{ACCEPT_MISSING}={','.join(sorted(left_out))}"]
+    template = "drengine plan mhsm-protect-again --class {} {} --out protect.json"
+    return command(template, run_class, inputs)
+
+
+def is_rejected_with(step: StepState, fact: str) -> bool:
+    """Whether a step is a gate that a person rejected, and whose request showed the named fact."""
+    is_rejected = (step.error or {}).get("code") == REJECTED
+    return is_rejected and step.gate is not None and fact in step.gate.facts
+
+
+def accepted_missing_ids(follow_up: RunState) -> set[str]:
+    """Return the ids of the missing items that a follow-up run was told not to restore.
+
+    They come from its input `accept_missing`. The set is empty if a person rejected the gate that
+    asked to accept them.
+    """
+    if any(is_rejected_with(step, ACCEPTED_FACT) for step in follow_up.steps.values()):
+        return set()
+    return accepted_ids(follow_up.first_record["inputs"].get(ACCEPT_MISSING))
+
+
+def item_id(kind: str, change: Change) -> str:
+    """Return the short id by which a person accepts a missing item. It is equal in every run."""
+    return item_id_of(kind, change.id or change.title)
+
+
+def item_id_of(kind: str, resource: str) -> str:
+    """Return the `item_id` of the resource with this id."""
+    return f"{kind}-{sha256_hex(resource.lower().encode())[:8]}"
+
+
+def accepted_ids(value: Json) -> set[str]:
+    """Return the ids in a value of `accept_missing`, however they were typed or pasted."""
+    return {name.strip().lower() for name in as_names(value)}
+
+
+def with_item_id(text: str, planned_change: Mapping[str, object]) -> str:
+    """Return `text` followed by the id with which a person can accept a planned change as missing.
+
+    Plans of earlier releases have no ids; the text is then unchanged.
+    """
+    return f"{text} (id {planned_change['item']})" if "item" in planned_change else text

@@ -1,0 +1,296 @@
+"""Describe a run's outcome: its verdict, the consumers without their key, and database losses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final
+
+from drengine.common.text import one_line
+from drengine.estate.consumers.key_state import HasKey, format_key_count
+from drengine.estate.consumers.key_users import with_remedy
+from drengine.runbook.types.findings import format_count
+
+LOSSES: Final = "losses"
+"""In a step's evidence: rows with `kind` (a `Loss`) and `name`."""
+
+NONE_EXPECTED: Final = "none_expected"
+"""In the evidence of a database check: it found no database, and no instance is missing."""
+
+NOT_AWAITED: Final = "not_awaited"
+"""In the evidence of a database proof: the databases that were restoring or offline before."""
+
+NOT_IN_PLAN: Final = "not_in_plan"
+"""In the same evidence: the names of the inventory's instances that are unaccounted for."""
+
+NAMED: Final = "named"
+"""In the evidence of a search for consumers: those that are only named in `drengine.yaml`."""
+
+UNPLANNED: Final = "unplanned"
+"""In the same evidence: the consumers outside the plan that have their key, except instances."""
+
+WRITTEN_OFF_DATABASES: Final = "written_off_databases"
+"""In the same evidence: each written-off instance of the inventory -> its number of databases."""
+
+CONSUMER_NAMES: Final = "consumer_names"
+"""In the outputs of a comparison: `no` and `unknown` -> the consumers with that `HasKey`."""
+
+SEARCHED_EVERYWHERE: Final = "searched_everywhere"
+"""In the same outputs: whether the search for consumers could read every scope."""
+
+_NAMES_IN_HEADLINE: Final = 3
+
+
+class Loss(StrEnum):
+    """What Azure removes from databases that were without their key for too long.
+
+    `KEY_LINK` is an older key version that a switch could not link to a consumer.
+    """
+
+    KEY_LINK = "key_link"
+    HISTORY = "history"
+    FAILOVER_GROUP = "failover_group"
+    RETENTION = "retention"
+    TAGS = "tags"
+
+
+@dataclass(frozen=True, slots=True)
+class LossFacts:
+    """One loss; `name` is that of a failover group, an instance, or `instance/database`."""
+
+    kind: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerFacts:
+    """A resource that is still without its key, or is not known to have it.
+
+    Attributes:
+        kind: its kind as shown to people; type: the resource type in lower case.
+        to_switch: whether it must be switched for the run to count as recovered.
+        has_key: `no` or `unknown`.
+        why, advice: the reason for that answer, and what would help; empty in earlier releases.
+        is_not_online: it is a SQL server with a database that isn't online. Not in `facts.json`.
+    """
+
+    id: str
+    name: str
+    kind: str
+    type: str
+    to_switch: bool
+    has_key: str = "no"
+    why: str = ""
+    advice: str = ""
+    is_not_online: bool = field(default=False, metadata={"stored": False})
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it is unknown if the consumer has its key."""
+        return self.has_key == HasKey.UNKNOWN
+
+    def __str__(self) -> str:
+        """Return its kind and name, for use in a sentence."""
+        return f"{self.kind} {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class KeyCount:
+    """How many running consumers have their key, managed instances included.
+
+    Only `with_key` and `total` are in JSON and in sealed facts. People are shown `known`.
+
+    Attributes:
+        total: the consumers that the run checked. A recovery doesn't check written-off instances.
+        written_off: the names of the written-off instances that `total` lacks.
+        without_key, unconfirmed: the names of the checked consumers that lack their key, and of
+            those for which that is unknown. Follow-up runs of earlier releases recorded no names.
+    """
+
+    with_key: int
+    total: int
+    written_off: tuple[str, ...] = field(default=(), metadata={"stored": False})
+    without_key: tuple[str, ...] = field(default=(), metadata={"stored": False})
+    unconfirmed: tuple[str, ...] = field(default=(), metadata={"stored": False})
+
+    @property
+    def known(self) -> int:
+        """How many consumers are known, including the written-off ones."""
+        return self.total + len(self.written_off)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether a known consumer lacks its key, or isn't confirmed to have it."""
+        return self.with_key < self.known
+
+    def describe_shortfall(self) -> str:
+        """Return a few words that name the consumers which a partial recovery lacks."""
+        parts = []
+        not_recovered = (*self.without_key, *self.written_off)
+        if not self.with_key:
+            parts.append("only the HSM")
+        if not_recovered:
+            parts.append(f"without {_name_first(not_recovered)}")
+        if self.unconfirmed:
+            parts.append(f"not confirmed: {_name_first(self.unconfirmed)}")
+        return "; ".join(parts) or f"{self.with_key} of {self.known} consumers"
+
+    def to_json(self) -> dict[str, int]:
+        """Return the count of the consumers that the run checked."""
+        return {"with_key": self.with_key, "total": self.total}
+
+    def __str__(self) -> str:
+        """Return the sentence with which a result begins."""
+        return f"{format_key_count(self.with_key, self.known)}."
+
+
+def _name_first(names: Sequence[str]) -> str:
+    shown = ", ".join(sorted(names, key=str.lower)[:_NAMES_IN_HEADLINE])
+    others = len(names) - _NAMES_IN_HEADLINE
+    return one_line(f"{shown} and {others} more" if others > 0 else shown)
+
+
+def qualify_verdict(verdict: str, count: KeyCount | None) -> str:
+    """Return a verdict as every headline shows it.
+
+    "Recovered" becomes "partly recovered", with names, unless all known consumers have their key.
+    """
+    if count is None or not count.is_partial or not verdict.startswith(Verdict.RECOVERED):
+        return verdict
+    remainder = verdict.removeprefix(Verdict.RECOVERED)
+    return f"partly recovered ({count.describe_shortfall()}){remainder}"
+
+
+@dataclass(frozen=True, slots=True)
+class UsersFacts:
+    """What the search for consumers found after the switch.
+
+    Attributes:
+        without_primary: the failover groups that have no writable primary.
+        gaps: what the search could not read.
+        key_count: None in earlier releases, which didn't count.
+        stopped: the names of the consumers that don't count, because they are stopped.
+        written_off_databases: see `WRITTEN_OFF_DATABASES`. It is not in `facts.json`.
+    """
+
+    without_key: tuple[ConsumerFacts, ...]
+    without_primary: tuple[str, ...]
+    gaps: tuple[str, ...]
+    subscriptions: int
+    key_count: KeyCount | None = None
+    stopped: tuple[str, ...] = ()
+    written_off_databases: Mapping[str, int] = field(
+        default_factory=dict, hash=False, metadata={"stored": False}
+    )
+
+    @property
+    def gaps_with_remedies(self) -> list[str]:
+        """A sentence for each scope that the search couldn't check, with its remedy if known."""
+        return [with_remedy(gap) for gap in self.gaps]
+
+
+@dataclass(frozen=True, slots=True)
+class MissingFacts:
+    """Something that the estate had before the incident, and the command that restores it."""
+
+    kind: str
+    what: str
+    command: str = ""
+    id: str = ""
+
+    @property
+    def is_whole_comparison(self) -> bool:
+        """Whether the whole comparison is missing, because there was no earlier inventory.
+
+        A missing new inventory has the same kind, but no id.
+        """
+        return self.kind == "inventory" and bool(self.id)
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectionFacts:
+    """What the comparison of the estate with its inventory found after a recovery.
+
+    Attributes:
+        recovery: the id of the recovery's run.
+        not_checked: sentences about what could not be compared.
+        at_ms: when the comparison ended; None if it has not.
+        databases: how many were compared, secondaries included.
+        accepted: what is missing with the approval of a person.
+        key_count: None in earlier releases, which didn't count.
+    """
+
+    recovery: str
+    is_protected: bool = False
+    missing: tuple[MissingFacts, ...] = ()
+    not_checked: tuple[str, ...] = ()
+    incident_ms: int | None = None
+    at_ms: int | None = None
+    databases: int = 0
+    databases_online: int = 0
+    accepted: tuple[MissingFacts, ...] = ()
+    key_count: KeyCount | None = None
+
+    @property
+    def lacks_data(self) -> bool:
+        """Whether a key version isn't as it was recorded, or a database isn't online."""
+        lacks_key = any(missing.kind == "key-versions" for missing in self.missing)
+        return lacks_key or self.databases_online < self.databases
+
+    @property
+    def after_ms(self) -> int | None:
+        """The time from the incident to the comparison; None if either is unknown."""
+        if self.at_ms is None or self.incident_ms is None or self.at_ms < self.incident_ms:
+            return None
+        return self.at_ms - self.incident_ms
+
+
+def format_reseed_suffix(copies: int) -> str:
+    """Return the end of a sentence about secondary databases that aren't online; empty for none.
+
+    It says "may need reseeding", because the secondaries may still heal.
+    """
+    if not copies:
+        return ""
+    return f"; {format_count(copies, 'secondary', 'secondaries')} may need reseeding"
+
+
+class Verdict(StrEnum):
+    """The overall result of a run."""
+
+    RECOVERED = "recovered"
+    OBJECTIVE_MISSED = "recovered, objective missed"
+    NOT_FINISHED = "not finished"
+    NOT_RECOVERED = "not recovered"
+    FINISHED = "finished"
+    """The run completed, and its runbook is not a recovery (it changes custodians, say)."""
+    FINISHED_LATE = "finished, objective missed"
+    NOT_DONE = "not done"
+    """The runbook is not a recovery, and the run was abandoned or a criterion is not met."""
+
+
+class Holds(StrEnum):
+    """Whether a criterion is met."""
+
+    YES = "holds"
+    NO = "does not hold"
+    NOT_SHOWN = "not shown"  # the runbook has the check, but the journal has no result
+    NOT_ASKED = "not part of this run"
+
+    @property
+    def counts_against(self) -> bool:
+        """Whether it prevents the verdict "recovered"."""
+        return self in (Holds.NO, Holds.NOT_SHOWN)
+
+
+class Reached(StrEnum):
+    """Whether an objective was reached."""
+
+    MET = "met"
+    MISSED = "missed"
+    NOT_YET = "not yet"  # the run continues, or it left a consumer without its key
+    NOT_MEASURED = "not measured"
+    NOT_SHOWN = "not shown"  # nothing was restored, so there is no end time to measure
+    NOT_KNOWN = "not known"  # the incident's time is missing, or a consumer can't be checked
+    NO_TARGET = "no target set"

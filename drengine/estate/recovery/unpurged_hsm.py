@@ -1,0 +1,101 @@
+"""Warn about an HSM that a rehearsal or a practice run created and has not purged yet."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final
+
+from drengine.common.shell import command
+from drengine.common.text import spell_ms
+from drengine.common.times import HOUR_MS
+from drengine.engine.state.run import RunState
+
+_PURGES: Final = {"practice.purge": "source_hsm", "hsm.purge_copy": "target_hsm"}
+"""Clean-up action -> the input that names the HSM it purges, in the order of purging."""
+
+_PRICE: Final = 4.85
+"""US dollars per hour for an HSM, also a soft-deleted one. Regions differ.
+
+Source: Azure's retail prices, as Infracost lists them.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class UnpurgedHsm:
+    """An HSM that may still exist, according to the journal of its run.
+
+    Attributes:
+        holds: a description of the keys in the HSM.
+        command: the command that deletes and purges the HSM.
+    """
+
+    name: str
+    holds: str
+    since_ms: int
+    command: str
+
+    def cost(self, now_ms: int) -> float:
+        """Return the HSM's cost so far, in US dollars; a started hour counts in full."""
+        return _PRICE * (max(now_ms - self.since_ms, 0) // HOUR_MS + 1)
+
+
+def unpurged_hsm(state: RunState) -> UnpurgedHsm | None:
+    """Return the temporary HSM that a rehearsal or practice run may have left unpurged.
+
+    This reads only the journal. Return None if the run has no unfinished purge step, if no step may
+    have created anything, or if its clean-up applies only to an HSM without keys.
+    """
+    if state.clean_up_until:
+        return None  # the HSM holds no key
+    purge_steps = {action: state.steps[step] for step, action in state.clean_up.items()}
+    unpurged_inputs = [
+        input_name
+        for action, input_name in _PURGES.items()
+        if action in purge_steps and not purge_steps[action].status.is_done
+    ]
+    # A practice run creates its second HSM after purging the first, so earlier steps don't count.
+    first_purge = purge_steps.get("practice.purge")
+    purged_ms = 0
+    if first_purge and first_purge.status.is_done:
+        purged_ms = first_purge.ended_ms or 0
+    changing_steps = [
+        step
+        for step in state.steps.values()
+        if step.may_have_changed
+        and step.id not in state.clean_up
+        and (step.began_ms or 0) >= purged_ms
+    ]
+    if not unpurged_inputs or not changing_steps:
+        return None
+    since_ms = min(
+        state.created_ms if step.began_ms is None else step.began_ms for step in changing_steps
+    )
+    inputs = state.first_record["inputs"]
+    holds = "keys to practise with" if "practice.purge" in purge_steps else "a copy of every key"
+    removal = command("drengine resume {}", state.run)
+    if not state.rolling_back:
+        removal = command("drengine cancel {} --reason TEXT && ", state.run) + removal
+    return UnpurgedHsm(str(inputs.get(unpurged_inputs[0])), holds, since_ms, removal)
+
+
+def unpurged_hsm_lines(state: RunState, now_ms: int) -> list[str]:
+    """Return a warning about a run's unpurged temporary HSM, and how to remove it; or nothing."""
+    hsm = unpurged_hsm(state)
+    if hsm is None:
+        return []
+    age = spell_ms(max(now_ms - hsm.since_ms, 0))
+    text = f"✗ {hsm.name} may hold {hsm.holds}: {age} old, about {hsm.cost(now_ms):.0f} USD so far"
+    return [text, f"  To remove it: {hsm.command}"]
+
+
+def unpurged_hsm_json(state: RunState, now_ms: int) -> dict[str, Any] | None:
+    """Return a run's unpurged temporary HSM, with its cost, as JSON; None if there is none."""
+    hsm = unpurged_hsm(state)
+    if hsm is None:
+        return None
+    return {
+        "hsm": hsm.name,
+        "since_ms": hsm.since_ms,
+        "cost_usd": round(hsm.cost(now_ms), 2),
+        "remove": hsm.command,
+    }

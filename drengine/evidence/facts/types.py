@@ -1,0 +1,712 @@
+"""Describe the evidence of a run.
+
+`evidence/facts/collect` computes these values from the journal and the plan, and every number
+in a report comes from them. Times are milliseconds of the engine's clock, which is simulated in
+a lab.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields, is_dataclass
+from enum import StrEnum
+from itertools import pairwise
+from typing import Final
+
+from drengine.common.canonical_json import SCALARS, Json, JsonObject, plain
+from drengine.common.traits import Trait
+from drengine.engine.state.notes import FoundLoss, NoteFacts, TimeFacts
+from drengine.engine.state.tasks import ManualTask
+from drengine.estate.consumers.listeners import LostListener
+from drengine.estate.recovery.outcome import (
+    Holds,
+    LossFacts,
+    ProtectionFacts,
+    Reached,
+    UsersFacts,
+    Verdict,
+)
+from drengine.evidence.facts.recovery_times import RecoveryTimes
+
+FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
+
+FIRST_MEASURE: Final = 1
+SECOND_MEASURE: Final = 2
+THIRD_MEASURE: Final = 3
+MEASURE: Final = 4
+"""The current version of the rules for measuring times.
+
+In version 1, a recovery lasted until the monitoring of the databases had ended, the plan's time was
+used as the incident's time if no one gave one, and hours in which no process ran counted as work of
+the engine. In version 2, the RPO of a catch-up was that of the standby's previous refresh. Up to
+version 3, a recovery's time left out its failovers, and the latest possible start counted as known.
+"""
+
+
+class Share(StrEnum):
+    """What a part of a step's time was spent on."""
+
+    WORK = "work"  # the engine checks, sends and reads back
+    WAIT = "wait"  # a person's approval or delivery
+    CLOUD = "cloud"  # the service is working, or its response was lost
+    CHILDREN = "child runs"
+    STOPPED = "stopped"  # failed, refused or unknown, or the run had stopped
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """A time by the engine's clock and by the wall clock; they differ only in a lab."""
+
+    at_ms: int
+    wall_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Stretch:
+    """An uninterrupted part of a step's time that was spent on one thing."""
+
+    share: Share
+    from_ms: int
+    to_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class RequestFacts:
+    """One HTTP request that the evidence lists, because it changed something or failed.
+
+    Attributes:
+        seq: the record that holds it.
+        status: 0 if there was no response.
+    """
+
+    seq: int
+    method: str
+    host: str
+    path: str
+    status: int
+    request_id: str
+    client_request_id: str
+    ms: int
+    sent: bool
+
+
+@dataclass(frozen=True, slots=True)
+class FindingFacts:
+    """One finding as the journal has it; `stage` is before, after, gate or delivery.
+
+    Attributes:
+        unchecked_output: what a command wrote, if no check confirmed that it worked.
+    """
+
+    stage: str
+    rule: str
+    severity: str
+    message: str
+    advice: str
+    traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
+    unchecked_output: str = field(default="", metadata={"stored": False})
+
+
+@dataclass(frozen=True, slots=True)
+class StepFacts:
+    """One step of a run or child run.
+
+    Attributes:
+        queued: when all its needs were first done; began: its first start; ended: its last
+            checkpoint.
+        generation: how often its group was restarted; attempts, sends: over all generations.
+        checkpoint_seq: the record after which the step is never repeated.
+        reads: the number of successful read-only requests, which are not listed.
+        expected_ms: the duration that the runbook expects; None if it gives none.
+        undone: a rollback removed its effect, and verified that.
+        marks: who reported it as done with `drengine mark-done`.
+        not_needed: why a precautionary step had nothing to do; else empty.
+        unconfirmed: the parts of its work in which it waited for Azure to show the result.
+    """
+
+    id: str
+    title: str
+    kind: str
+    action: str
+    group: str
+    irreversible: bool
+    status: str
+    generation: int
+    attempts: int
+    failures: int
+    sends: int
+    queued: Moment | None
+    began: Moment | None
+    ended: Moment | None
+    work_ms: int
+    wait_ms: int
+    cloud_ms: int
+    stopped_ms: int
+    stretches: tuple[Stretch, ...]
+    checkpoint_seq: int | None
+    checkpoint_sha256: str
+    findings: tuple[FindingFacts, ...]
+    requests: tuple[RequestFacts, ...]
+    reads: int
+    error: str
+    detail: str
+    expected_ms: int | None = None
+    undone: bool = False
+    marks: tuple[TimeFacts, ...] = ()
+    not_needed: str = ""
+    unconfirmed: tuple[Stretch, ...] = field(default=(), metadata={"stored": False})
+
+    @property
+    def spent_ms(self) -> int:
+        """Its total time: the sum of its stretches."""
+        return sum(stretch.to_ms - stretch.from_ms for stretch in self.stretches)
+
+
+@dataclass(frozen=True, slots=True)
+class RunFacts:
+    """The journal of one run: the root run or a child run.
+
+    Attributes:
+        item: the name of the fan-out item that a child run is for.
+        parent, parent_step: empty for the root.
+        named_by_parent: what the parent's chain records about the child's end; empty if nothing
+            yet.
+        records: length of the chain; head_sha256: SHA-256 of its last line.
+        origin: the shipped runbook that its runbook replaces; not part of `facts.json`.
+        undriven: from the last record of each process to the first of the next one, and each pause.
+    """
+
+    run: str
+    parent: str
+    parent_step: str
+    item: str
+    title: str
+    runbook: str
+    runbook_sha256: str
+    status: str
+    created: Moment
+    finished: Moment | None
+    last: Moment
+    openings: int
+    waiting_for: tuple[str, ...]
+    named_by_parent: str
+    records: int
+    head_seq: int
+    head_sha256: str
+    steps: tuple[StepFacts, ...]
+    origin: str = field(default="", metadata={"stored": False})
+    undriven: tuple[Stretch, ...] = field(default=(), metadata={"stored": False})
+
+
+@dataclass(frozen=True, slots=True)
+class DecisionFacts:
+    """What one person decided at a gate.
+
+    Attributes:
+        sent_ms: when it was sent, by the sender's clock.
+        is_simulated: a drill simulated the person.
+        signer: the id of the key that signed it, empty if nothing is signed.
+        page: where a passkey signed it, and which machine served that page; else empty.
+        break_glass: given in an emergency, in place of all required approvers.
+        by_initiator: whether this person started the run, according to the run's trust folder of
+            approvers; None without a register, or if the operator was unverified.
+        standing: when a standing approval was signed and how long it is valid; else empty.
+        operator_unverified: someone had driven the run without an admitted operator's key.
+    """
+
+    actor: str
+    is_simulated: bool
+    said: str
+    role: str
+    reason: str
+    at: Moment
+    sent_ms: int | None
+    seq: int
+    signer: str = ""
+    page: str = ""
+    break_glass: bool = False
+    by_initiator: bool | None = None
+    standing: str = ""
+    operator_unverified: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class GateFacts:
+    """One request for approval and its outcome.
+
+    Attributes:
+        outcome: `approved`, `rejected`, `voided` or `open`.
+        facts: observation name -> what was shown and is approved.
+    """
+
+    run: str
+    step: str
+    ask: str
+    seq: int
+    digest: str
+    generation: int
+    required: int
+    roles: tuple[str, ...]
+    requested: Moment
+    facts: JsonObject
+    findings: tuple[FindingFacts, ...]
+    decisions: tuple[DecisionFacts, ...]
+    outcome: str
+    decided: Moment | None
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryFacts:
+    """One file that was requested, and what was delivered.
+
+    Attributes:
+        outcome: `accepted`, `voided` or `open`.
+        ceremony: how the file was created, according to the delivery: `combine` (all keys were on
+            one machine), `contribute` (each custodian on their own), or empty if it does not say.
+        opened_by, holders: who decrypted a share for it, according to the deliverer, and who holds
+            one according to the custodian register. keyid, page: as `signer` and `page` of a
+            decision.
+    """
+
+    run: str
+    step: str
+    kind: str
+    ask: str
+    seq: int
+    expects: JsonObject
+    requested: Moment
+    accepted: Moment | None
+    outcome: str
+    actor: str
+    is_simulated: bool
+    sha256: str
+    size_bytes: int
+    ceremony: str
+    findings: tuple[FindingFacts, ...]
+    opened_by: tuple[str, ...] = ()
+    holders: tuple[str, ...] = ()
+    keyid: str = ""
+    page: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PointOfNoReturn:
+    """One irreversible request and the gates that it needed.
+
+    Attributes:
+        approved: every gate it needs was approved in the chain before it was sent.
+    """
+
+    run: str
+    step: str
+    seq: int
+    sent: Moment
+    gates: tuple[str, ...]
+    approved: bool
+
+
+@dataclass(frozen=True, slots=True)
+class DeviationFacts:
+    """Something that did not go as planned; it stays in the evidence.
+
+    Attributes:
+        resolution: how it was resolved; empty if it was not.
+        level: its severity: `high`, `medium` or `low`.
+        message: of a warning or a cancel, `text` without the rule's id or the actor.
+        is_routine: it is recorded like a deviation, but a reader learns nothing from it.
+    """
+
+    kind: str
+    run: str
+    step: str
+    seq: int
+    at: Moment
+    actor: str
+    text: str
+    resolution: str
+    level: str = ""
+    message: str = field(default="", metadata={"stored": False})
+    traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
+    is_routine: bool = field(default=False, metadata={"stored": False})
+
+
+@dataclass(frozen=True, slots=True)
+class OverrideFacts:
+    """What a person decided about a step with `skip`, `mark-done` or `resolve`.
+
+    Attributes:
+        outputs: the values that they gave with `--set`.
+        evidence: the SHA-256 of the file that shows that the step was done; else empty.
+        first: who marked the step as done, if this person is the second; else empty.
+    """
+
+    kind: str
+    run: str
+    step: str
+    seq: int
+    at: Moment
+    actor: str
+    reason: str
+    outputs: JsonObject
+    evidence: str
+    first: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeyFacts:
+    """One key version of the inventory, compared with the recovered HSM."""
+
+    name: str
+    version: str
+    kty: str
+    status: str
+    public_key_equal: bool | None
+    canary: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeyInventory:
+    """The inventory that the keys were compared with."""
+
+    sha256: str
+    taken_at: str
+
+
+@dataclass(frozen=True, slots=True)
+class RoleContinuity:
+    """The HSM's local role assignments, compared with the inventory.
+
+    Attributes:
+        gone: the assignments of the inventory that a newer backup lacks.
+    """
+
+    expected: int
+    found: int
+    missing: tuple[str, ...]
+    extra: tuple[str, ...]
+    gone: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NotAwaitedDatabase:
+    """A database that no step waited for or proved. `name` is `instance/database`."""
+
+    name: str
+    status: str
+    why: str
+
+    def __str__(self) -> str:
+        """Return its name and its status."""
+        return f"{self.name} ({self.status})"
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseFacts:
+    """One database before and after the recovery."""
+
+    instance: str
+    name: str
+    before: str
+    status: str
+    canary: str
+    protector: str
+    thumbprint_equal: bool | None
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseLook:
+    """A check that found a database in a new status.
+
+    Attributes:
+        at: None for the status before the run, which comes from the inventory.
+    """
+
+    instance: str
+    name: str
+    at: Moment | None
+    status: str
+
+
+@dataclass(frozen=True, slots=True)
+class CeremonyFacts:
+    """What an attached transcript records about a ceremony.
+
+    Attributes:
+        form: `contribute`, or `combine` if all keys were on one machine.
+        custodians, combiner, witnesses: names; empty if the transcript was attached by an
+            earlier version.
+        apart: whether each custodian used a machine of their own, None if that is not known.
+        channel: `offline` or `connected`; empty if the transcript doesn't say.
+    """
+
+    transcript: str
+    form: str
+    custodians: tuple[str, ...]
+    combiner: str
+    witnesses: tuple[str, ...]
+    apart: bool | None
+    deviations: tuple[str, ...]
+    channel: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LeftFacts:
+    """A resource that a cancelled or rolled-back run leaves in the cloud, and its cost."""
+
+    run: str
+    step: str
+    title: str
+    costs: str
+
+
+@dataclass(frozen=True, slots=True)
+class CustodyFacts:
+    """Who holds the security domain's shares, as the plan found it.
+
+    Attributes:
+        custodians: thumbprints (x5t#S256) of the certificates that the shares are wrapped to.
+        transcripts: SHA-256 of every ceremony's transcript that is attached, in order.
+    """
+
+    sha256: str
+    required: int
+    custodians: tuple[str, ...]
+    transcripts: tuple[str, ...]
+    ceremonies: tuple[CeremonyFacts, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectiveFacts:
+    """A recovery objective, the actual value and how it was measured.
+
+    Attributes:
+        actual_wall_ms: the same interval by the wall clock; None if that does not apply.
+        is_simulated: whether the times come from a lab.
+        from_what, to_what: the events that start and end the measurement.
+        why: why there is no actual value; empty if there is one.
+    """
+
+    name: str
+    target_ms: int | None
+    actual_ms: int | None
+    actual_wall_ms: int | None
+    from_what: str
+    from_ms: int | None
+    to_what: str
+    to_ms: int | None
+    reached: Reached
+    is_simulated: bool
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentFacts:
+    """When the incident began, and who reported it.
+
+    Attributes:
+        at_ms: the time of the plan if no one gave a time.
+        named_by, named: who gave the time after the plan was created, and when; else empty and
+            None.
+        is_latest: `at_ms` is only the latest possible start; the loss may have begun earlier.
+    """
+
+    at_ms: int
+    is_named: bool
+    named_by: str = ""
+    named: Moment | None = None
+    is_latest: bool = False
+
+    @property
+    def is_known(self) -> bool:
+        """Whether `at_ms` is the start of the loss, and not only an upper bound."""
+        return self.is_named and not self.is_latest
+
+
+@dataclass(frozen=True, slots=True)
+class ClockFacts:
+    """How the clock of one process's host compared with the clocks of the services it called.
+
+    Attributes:
+        at: when the first response arrived; answers: how many responses had a date.
+        ahead_ms: the smallest difference, since a slow response makes the host's clock seem ahead;
+            negative if it was behind.
+    """
+
+    at: Moment
+    answers: int
+    ahead_ms: int
+
+
+CLOCK_LIMIT_MS: Final = 10_000
+"""A larger difference between the host's and the services' clocks is a deviation."""
+
+
+@dataclass(frozen=True, slots=True)
+class Criterion:
+    """A statement that must be true for a run to count as recovered."""
+
+    id: str
+    statement: str
+    holds: Holds
+    detail: str
+
+
+@dataclass(frozen=True, slots=True)
+class EvidenceFacts:
+    """All the evidence of one run.
+
+    Attributes:
+        run_class: drill, incident or tabletop; is_lab: no real cloud was touched.
+        runs: the run, then its children in the order in which they were created.
+        limits: what this evidence does not prove, in plain sentences.
+        approvers: digest of the register that decisions were checked with; empty if none was.
+        source_location: the region of the lost HSM, according to the inventory; empty if unknown.
+        measure: the rules by which times were measured, see `MEASURE`.
+        left_behind: what a run that was cancelled or rolled back leaves in the cloud.
+        reference, purpose: what the run is about, as given by the person who planned it.
+        incident: None if the runbook has no time of the incident, and if `measure` is 1.
+        work_left: the manual tasks that a successful run leaves, as sentences.
+        loss: what the plan records about the loss. It is not in `facts.json`.
+        tasks: the records of those tasks. They are not in `facts.json`.
+        clocks: one for each process that drove the run and got a response.
+        times: the known times of the incident, in their usual order.
+        objectives_by: who set the objectives, according to the person who planned the run.
+        key_lost_ms: when the first database lost its key, according to the instances' activity log.
+        notes: what people noted, in order.
+        overrides: the steps that people skipped, marked as done or resolved, in order.
+        keys_gone: key versions of the inventory that a newer backup lacks.
+        users: what the search for consumers found after the switch; None if there was no search.
+        lost_copies: the databases of secondaries that need reseeding, as `instance/database`.
+        not_awaited: the databases that were restoring or offline before the loss, and still are.
+        losses: what Azure removed from databases that were without their key for too long.
+        lost_listeners: the listeners of the failover groups that no longer existed.
+        missing_instances: instances of the inventory that are neither in the plan nor written off.
+        without_partner: instances that were lost with their region, and had no partner elsewhere.
+        protection: None unless the run compares the estate with its inventory after a recovery.
+        recovery_times: keys back and service back. Unlike `rto`, they don't depend on `measure`.
+    """
+
+    run: str
+    run_class: str
+    is_lab: bool
+    title: str
+    plan_digest: str
+    plan_created_at: str
+    initiator: str
+    tool: JsonObject
+    cloud: JsonObject
+    inputs: JsonObject
+    status: str
+    created: Moment
+    finished: Moment | None
+    last: Moment
+    verdict: Verdict
+    verdict_reasons: tuple[str, ...]
+    rto: ObjectiveFacts
+    rpo: ObjectiveFacts
+    criteria: tuple[Criterion, ...]
+    runs: tuple[RunFacts, ...]
+    gates: tuple[GateFacts, ...]
+    deliveries: tuple[DeliveryFacts, ...]
+    points_of_no_return: tuple[PointOfNoReturn, ...]
+    keys: tuple[KeyFacts, ...]
+    key_inventory: KeyInventory | None
+    roles: RoleContinuity | None
+    databases: tuple[DatabaseFacts, ...]
+    deviations: tuple[DeviationFacts, ...]
+    limits: tuple[str, ...]
+    approvers: str = ""
+    custody: CustodyFacts | None = None
+    database_looks: tuple[DatabaseLook, ...] = ()
+    source_location: str = ""
+    measure: int = FIRST_MEASURE
+    incident: IncidentFacts | None = None
+    left_behind: tuple[LeftFacts, ...] = ()
+    work_left: tuple[str, ...] = ()
+    reference: str = ""
+    purpose: str = ""
+    clocks: tuple[ClockFacts, ...] = ()
+    times: tuple[TimeFacts, ...] = ()
+    objectives_by: str = ""
+    key_lost_ms: int | None = None
+    notes: tuple[NoteFacts, ...] = ()
+    keys_gone: tuple[str, ...] = ()
+    users: UsersFacts | None = None
+    lost_copies: tuple[str, ...] = ()
+    losses: tuple[LossFacts, ...] = ()
+    missing_instances: tuple[str, ...] = ()
+    protection: ProtectionFacts | None = None
+    lost_listeners: tuple[LostListener, ...] = ()
+    without_partner: tuple[str, ...] = ()
+    overrides: tuple[OverrideFacts, ...] = ()
+    loss: FoundLoss = field(default_factory=FoundLoss, metadata={"stored": False})
+    tasks: tuple[ManualTask, ...] = field(default=(), metadata={"stored": False})
+    not_awaited: tuple[NotAwaitedDatabase, ...] = ()
+    recovery_times: RecoveryTimes = field(default_factory=RecoveryTimes)
+
+    @property
+    def steps(self) -> list[StepFacts]:
+        """The steps of the run and of all its child runs."""
+        return [step for run in self.runs for step in run.steps]
+
+    @property
+    def sends(self) -> int:
+        """How often something was sent to change the cloud."""
+        return sum(step.sends for step in self.steps)
+
+    @property
+    def is_talk(self) -> bool:
+        """Whether the run is a tabletop exercise that sent nothing.
+
+        In the first release, a tabletop exercise did send requests.
+        """
+        return self.run_class == "tabletop" and not self.sends
+
+    @property
+    def lacks_inventory(self) -> bool:
+        """Whether the keys were proved without an inventory, which can't detect a missing key."""
+        return bool(self.keys) and not (self.key_inventory or self.inputs.get("inventory"))
+
+    @property
+    def restore_blobs(self) -> tuple[DeliveryFacts, ...]:
+        """The accepted deliveries of a restore blob, the file that a custodians' ceremony creates.
+
+        Other files and notes are irrelevant to custody.
+        """
+        blobs = [
+            delivery
+            for delivery in self.deliveries
+            if delivery.kind == "restore_blob" and delivery.accepted
+        ]
+        # A blob that was delivered again with its transcript counts once.
+        superseded = {
+            earlier.seq
+            for earlier, later in pairwise(blobs)
+            if earlier.sha256 == later.sha256 and not earlier.ceremony
+        }
+        return tuple(blob for blob in blobs if blob.seq not in superseded)
+
+    def to_json(self) -> dict[str, Json]:
+        """Return the facts as `facts.json` holds them."""
+        body = json_of(self)
+        if not isinstance(body, dict):
+            raise TypeError("facts are an object")
+        return {"schema": FACTS_SCHEMA, **body}
+
+
+def json_of(value: object) -> Json:
+    """Return a value of the facts as `facts.json` holds it."""
+    if type(value) in SCALARS:
+        return value  # type: ignore[return-value]
+    if is_dataclass(value) and not isinstance(value, type):
+        stored = (member.name for member in fields(value) if member.metadata.get("stored", True))
+        return {name: json_of(getattr(value, name)) for name in stored}
+    if isinstance(value, StrEnum):
+        return str(value)
+    if isinstance(value, tuple):
+        return [json_of(child) for child in value]
+    if isinstance(value, Mapping):
+        return {str(key): json_of(child) for key, child in value.items()}
+    return plain(value)

@@ -1,0 +1,272 @@
+"""Verify an evidence folder, a sealed bundle, an incident's folder, or disclosed records."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from drengine.common.errors import DrError, InputFileError, UsageError
+from drengine.common.shell import command
+from drengine.engine.journal.codec import MAX_LINE_BYTES, records_of
+from drengine.engine.journal.verify import Problem
+from drengine.engine.state.first_record import as_first_record
+from drengine.engine.trust.trust_folder import TRUST_FILE, Trust, read_trust
+from drengine.estate.recovery.outcome import KeyCount, ProtectionFacts
+from drengine.evidence.bundle.disclosure import check_disclosure
+from drengine.evidence.bundle.incident import (
+    CONTENTS,
+    file_problems,
+    is_incident_folder,
+    read_contents,
+    run_problems,
+)
+from drengine.evidence.bundle.layout import MANIFEST
+from drengine.evidence.bundle.verify_bundle import BundleReport, is_bundle, verify_bundle
+from drengine.evidence.bundle.verify_folder import VerifyReport, verify_folder
+from drengine.evidence.facts.types import EvidenceFacts
+from drengine.evidence.report.incident_summary import IncidentAccount, summarize_incident
+from drengine.evidence.report.outcome import (
+    DatabaseCount,
+    IncidentLosses,
+    count_databases,
+    incident_losses,
+    key_count_of,
+)
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import find_kit
+from drengine.kit.options import KitOptions
+
+
+def verify(
+    folder: Path,
+    trust: Path | None = None,
+    history: Sequence[Path] = (),
+    *,
+    accept_unsigned: bool = False,
+) -> VerifyReport | BundleReport:
+    """Verify a folder; a sealed one gives a `BundleReport`. Problems are returned, not raised.
+
+    Parameters:
+        trust: the trust folder. Giving one for a folder that is not sealed is a problem.
+        history: earlier bundles, to check the chain of bundles.
+        accept_unsigned: accept a run without signed decisions, although `trust` lists approvers.
+
+    Raises:
+        InputFileError: the folder doesn't exist.
+        UsageError: it is sealed, and no trust folder was given.
+    """
+    if not folder.exists():
+        raise InputFileError(
+            f"there is no evidence folder {folder}; nothing was checked",
+            hint="Check the path: 'drengine evidence seal' and 'drengine report' show where they"
+            " write.",
+        )
+    if not is_bundle(folder):
+        report = verify_folder(folder)
+        if trust is None:
+            return report
+        unsealed = Problem(str(folder), "is not sealed, so the trust folder cannot be used")
+        return replace(report, problems=(*report.problems, unsealed))
+    if trust is None:
+        raise _missing_trust_error(folder, "is a sealed bundle")
+    return verify_bundle(folder, _read_given_trust(trust), history, takes_unsigned=accept_unsigned)
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentCheck:
+    """The result of verifying an incident's folder.
+
+    Attributes:
+        problems: those of the folder and of all runs.
+        runs: the folder of each run that is there, with its own result; the recovery first.
+    """
+
+    problems: Sequence[Problem]
+    runs: dict[Path, VerifyReport | BundleReport]
+
+    @property
+    def unsealed(self) -> list[str]:
+        """The runs whose evidence has no seal."""
+        reports = (report for report in self.runs.values() if isinstance(report, VerifyReport))
+        return [report.facts.run for report in reports if report.facts]
+
+    def outcome(self) -> IncidentOutcome | None:
+        """Compute the incident's result from the evidence alone; None if there are problems.
+
+        The counts are those of the recovery, unless the newest follow-up run has finished and has
+        its own.
+        """
+        runs = [report.facts for report in self.runs.values() if report.facts]
+        if self.problems:
+            return None
+        recovery = runs[0]
+        follow_ups = [facts for facts in runs if facts.protection]
+        newest_follow_up = max(follow_ups, key=lambda facts: facts.created.at_ms, default=None)
+        key_count = key_count_of(recovery)
+        databases = count_databases(recovery)
+        comparison = None
+        if newest_follow_up and newest_follow_up.status == "finished":
+            comparison = newest_follow_up.protection
+        if comparison and comparison.key_count:
+            key_count = comparison.key_count
+        if comparison and comparison.databases:
+            databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
+        has_databases = recovery.status == "finished" and databases.total > 0
+        losses = incident_losses(runs, comparison)
+        return IncidentOutcome(
+            recovery,
+            comparison,
+            key_count,
+            databases if has_databases else None,
+            losses,
+            summarize_incident(runs),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentOutcome:
+    """The result of an incident, according to the verified runs of its folder.
+
+    Attributes:
+        comparison: what the newest follow-up run found when it compared the estate with its
+            inventory; None unless that run has finished.
+    """
+
+    recovery: EvidenceFacts
+    comparison: ProtectionFacts | None
+    key_count: KeyCount | None
+    databases: DatabaseCount | None
+    losses: IncidentLosses
+    summary: IncidentAccount
+
+
+def verify_incident(
+    folder: Path,
+    trust: Path | None,
+    history: Sequence[Path] = (),
+    *,
+    accept_unsigned: bool = False,
+    accept_unsealed: bool = False,
+) -> IncidentCheck:
+    """Verify each run in an incident's folder, and compare it with the list of contents.
+
+    Problems are returned, not raised.
+
+    Parameters:
+        accept_unsealed: although there is a trust folder, accept a run that is listed as unsealed.
+        history: earlier bundles, to check the chain that leads to the recovery's bundle.
+        accept_unsigned: accept a run without signed decisions, although `trust` lists approvers.
+
+    Raises:
+        UsageError: a run is sealed, and no trust folder was given.
+    """
+    try:
+        contents = read_contents(folder)
+    except ValueError as error:
+        return IncidentCheck([Problem(CONTENTS, str(error))], {})
+    if trust is None and any(evidence.is_sealed for evidence in contents.runs):
+        raise _missing_trust_error(folder, "has sealed bundles")
+    problems = list(file_problems(folder, contents))
+    runs = {}
+    recovery = contents.runs[0].run
+    for evidence in contents.runs:
+        run_folder = folder / evidence.folder
+        if not run_folder.exists():
+            problems.append(Problem(evidence.folder, "is missing, but the report rests on it"))
+            continue
+        earlier_bundles = history if evidence.run == recovery else ()
+        needs_seal = evidence.is_sealed or is_bundle(run_folder) or not accept_unsealed
+        run_trust = trust if needs_seal else None
+        runs[run_folder] = verify(
+            run_folder, run_trust, earlier_bundles, accept_unsigned=accept_unsigned
+        )
+        problems += run_problems(evidence, runs[run_folder], recovery)
+    return IncidentCheck(problems, runs)
+
+
+def _read_given_trust(folder: Path) -> Trust:
+    """Read a trust folder, or the one in the folder that `people --export` has written."""
+    is_export = not (folder / TRUST_FILE).exists() and (folder / "trust" / TRUST_FILE).exists()
+    return read_trust(folder / "trust" if is_export else folder)
+
+
+def _missing_trust_error(folder: Path, why: str) -> UsageError:
+    return UsageError(
+        f"{folder} {why}: you must say which keys you trust. Ask an owner of the estate for a"
+        " trust folder, separately from the evidence. With a kit, they write one with"
+        " 'drengine people --export FOLDER'",
+        hint=command("drengine verify {} --trust FOLDER", folder),
+    )
+
+
+def verify_redacted(folder: Path, trust: Path) -> dict[str, Any]:
+    """Verify that each record of a redacted folder was in the sealed bundle, and list them.
+
+    Raises:
+        VerificationError: a check failed.
+    """
+    return check_disclosure(folder, _read_given_trust(trust))
+
+
+def break_glass_uses(facts: EvidenceFacts) -> list[dict[str, Any]]:
+    """Return every decision with which one person passed a gate alone."""
+    return [
+        {
+            "run": gate.run,
+            "gate": gate.step,
+            "actor": decision.actor,
+            "reason": decision.reason,
+            "by_initiator": decision.by_initiator,
+            "asked": gate.required,
+            "roles": list(gate.roles),
+        }
+        for gate in facts.gates
+        for decision in gate.decisions
+        if decision.break_glass
+    ]
+
+
+def kit_trust(
+    home: Home, folder: Path, options: KitOptions, sign_in: SignIn, reporter: Reporter
+) -> Path | None:
+    """Return the kit's trust folder for verifying `folder`, and report which version it is from.
+
+    Returns None if there is no kit, or if nothing in `folder` is sealed.
+    """
+    if is_incident_folder(folder):
+        folder = next((manifest.parent for manifest in folder.rglob(MANIFEST)), folder)
+    if not is_bundle(folder):
+        return None
+    kit_options = find_kit(home, options, reporter, _hsm_of_bundle(folder))
+    if kit_options is None:
+        return None
+    from drengine.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.kit.unpack import trust_folder  # noqa: PLC0415 - as above
+
+    with open_kit(home, kit_options, sign_in, KitUse.READ, reporter) as kit:
+        reporter.notice(f"Trusting the keys in version {kit.version.number} of the kit.")
+        return trust_folder(kit)
+
+
+def _hsm_of_bundle(folder: Path) -> str:
+    """Return the HSM that a bundle's journals name; empty if they name none.
+
+    The name isn't verified. It only selects among the kits that this machine has joined.
+    """
+    for journal in sorted(folder.glob("journals/*.jsonl")):
+        with suppress(OSError, DrError, LookupError, TypeError, StopIteration):
+            if not journal.is_file():  # a pipe would block
+                continue
+            with journal.open("rb") as lines:
+                first_record = as_first_record(
+                    next(records_of([lines.readline(MAX_LINE_BYTES + 1)]))
+                )
+            for name in ("source_hsm", "hsm", "target_hsm"):
+                if name in first_record["inputs"]:
+                    return str(first_record["inputs"][name])
+    return ""

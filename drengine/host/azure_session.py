@@ -1,0 +1,25 @@
+"""Open a session with Azure. Every request to a service goes through one that is opened here."""
+
+from __future__ import annotations
+
+from drengine.azure import auth
+from drengine.host.home import Home
+from drengine.host.record_answers import current_listener
+from drengine.host.sign_in import USUAL_AUTH, SignIn
+
+
+async def open_azure_session(home: Home, sign_in: SignIn) -> auth.AzureSession:
+    """Sign in, and record the session's responses if the command has `--record-answers`.
+
+    Raises:
+        NotAuthorized: the credential is not signed in.
+        AzureError: the sign-in timed out.
+        LabMismatch: the session would mix a lab with Azure.
+    """
+    kind = sign_in.kind or USUAL_AUTH
+    is_lab = home.lab is not None
+    session = await auth.session_of(kind, is_lab, sign_in.subscription)
+    listener = current_listener()
+    if listener is not None:
+        session.transport.report_answers(listener)
+    return session

@@ -1,0 +1,1 @@
+"""Run the commands of a runbook's `command` steps on this machine. Start at `local`."""

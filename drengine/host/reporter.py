@@ -1,0 +1,77 @@
+"""How the application layer reports progress to its caller; it never prints by itself."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from threading import Event
+
+    from drengine.common.ids import RunId
+    from drengine.driver.environment import Listener
+    from drengine.runbook.types.plan import Plan
+    from drengine.runs.status.view import RunView
+
+
+class Reporter:
+    """Receives progress. This class ignores it; the terminal's subclass shows it."""
+
+    def notice(self, text: str) -> None:
+        """Report a warning or a remark that is not part of the result. Any thread may call this.
+
+        The terminal shows a text that begins with ⚠ only once, so callers needn't remember it.
+        A text that begins with ✓ says that a problem has ended; after it, warnings appear again.
+        """
+
+    def notice_once(self, subject: str, text: str) -> None:
+        """Report a notice that one command needs only once for each subject."""
+        if self.is_news(subject):
+            self.notice(text)
+
+    def is_news(self, subject: str) -> bool:  # noqa: ARG002 - for subclasses
+        """Return whether a subject has not been reported yet, and mark it as reported.
+
+        This base class remembers nothing, and always returns True.
+        """
+        return True
+
+    def forget(self) -> None:
+        """Note that a problem has ended, so that it is reported again if it returns."""
+
+    def warning(self, text: str) -> None:
+        """Report a notice that must not be overlooked."""
+        self.notice(text)
+
+    def ask_secret(self, prompt: str) -> str | None:  # noqa: ARG002 - for subclasses
+        """Ask the user for a secret without showing it; return None if there is no one to ask."""
+        return None
+
+    def command_line(self) -> list[str]:
+        """Return the arguments that the user typed, for hints that repeat them; may be empty."""
+        return []
+
+    def name_kit_in_plans(self, address: str) -> None:
+        """Set the kit address that suggested `drengine plan` commands must include."""
+
+    def never_block(self) -> None:
+        """From now on, keep a slow or closed output from delaying or ending the caller."""
+
+    def reading(self, what: str) -> AbstractAsyncContextManager[None]:  # noqa: ARG002 - for subclasses
+        """Report the progress of many reads from Azure while the block runs."""
+        return nullcontext()
+
+    def take_recheck(self, run: RunId) -> Event | None:  # noqa: ARG002 - for subclasses
+        """If a person waits for a run's failed checks to be read again, return what to set then."""
+        return None
+
+    def following(self, plan: Plan, view: RunView | None) -> AbstractContextManager[Listener]:  # noqa: ARG002 - for subclasses
+        """Return the listener that gets each new record while a run is driven.
+
+        Parameters:
+            view: the run so far; None if it is about to be created.
+        """
+        return nullcontext(lambda *_: None)
+
+
+SILENT: Final = Reporter()

@@ -1,0 +1,152 @@
+"""Find the errors in a runbook and its children, without inputs or a sign-in."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from drengine.common.errors import InputError, RunbookError
+from drengine.common.shell import command
+from drengine.host.home import Home
+from drengine.host.runbooks.library import (
+    Document,
+    Library,
+    catalogue,
+    find_document,
+    find_shipped,
+    shipped_runbook_names,
+)
+from drengine.runbook.loading.check_members import find_bad_references
+from drengine.runbook.loading.check_whole import Load, check_children, check_drill, error_at
+from drengine.runbook.loading.extension_gates import with_children
+from drengine.runbook.loading.loader import build_and_check
+from drengine.runbook.types.runbook import Runbook
+from drengine.runbook.yaml import YamlTree, parse_yaml
+
+
+def validate(
+    home: Home,
+    name_or_path: str,
+    approvers: Path | None = None,
+    *,
+    drill: bool = False,
+    check_members: bool = True,
+) -> tuple[str, list[RunbookError]]:
+    """Return the path of a runbook's file, and its errors; the list is empty if it is valid.
+
+    Parameters:
+        name_or_path: a path, or the name of a shipped runbook.
+        approvers: a trust folder whose people must be able to pass each gate.
+        drill: also check that a drill would clean up.
+        check_members: false to accept unknown members, of which a plan only warns.
+
+    Raises:
+        InputFileError: the runbook doesn't exist, or can't be read.
+    """
+    document = find_document(name_or_path)
+    load_shipped = Library(catalogue()).load_shipped
+    runbook, errors = build_and_check(document.text, document.file, catalogue(), load_shipped)
+    if not errors:
+        errors = _planning_errors(home, document, approvers, drill=drill)
+    if runbook and check_members:
+        errors += _unknown_members(runbook, Path(document.file).parent)
+    return document.file, errors
+
+
+def _unknown_members(runbook: Runbook, folder: Path) -> list[RunbookError]:
+    """Return an error for each member that a runbook or a child reads, but that doesn't exist."""
+    library = Library(catalogue(), folder)
+
+    def find_child(name: str) -> Runbook | None:
+        with suppress(InputError):  # `check_children` reports a child that doesn't load
+            return library.by_name(name)
+        return None
+
+    callers = find_shipped_callers(runbook.origin, library)
+    return [
+        bad.to_error() for bad in find_bad_references(runbook, catalogue(), find_child, callers)
+    ]
+
+
+def find_shipped_callers(name: str, library: Library) -> list[Runbook]:
+    """Return the shipped runbooks that run a shipped child, and so also a copy that replaces it."""
+    shipped_names = shipped_runbook_names()
+    if name not in shipped_names:
+        return []
+    # Searching the texts is much faster than loading every runbook.
+    call = f"runbook: {name}\n".encode()
+    documents = map(find_shipped, shipped_names)
+    return [library.load(document) for document in documents if call in document.text]
+
+
+def _planning_errors(
+    home: Home, document: Document, approvers: Path | None, *, drill: bool
+) -> list[RunbookError]:
+    """Return the errors of a runbook that loads, but that could not be planned or run as meant.
+
+    They concern its children, ambiguous YAML values, empty `before` and `after` keys, the cleanup
+    of a `drill`, and gates that the people in the trust folder `approvers` can't approve.
+    """
+    library = Library(catalogue(), Path(document.file).parent)
+    runbook = library.load(document)
+    errors = [*check_children(runbook, library.by_name)]
+    for own_document in _with_own_children(document, library):
+        tree = parse_yaml(own_document.text, own_document.file)
+        errors += [*tree.ambiguous.values(), *_empty_placements(tree)]
+    if drill:
+        errors += check_drill(runbook, catalogue())
+    if approvers is not None and not errors:
+        errors += _impassable_gates(runbook, library.by_name, approvers, home.clock().now_ms())
+    return list({error.message: error for error in errors}.values())
+
+
+def _with_own_children(document: Document, library: Library) -> list[Document]:
+    """Return a runbook and the child runbooks that it runs, at every depth, except shipped ones."""
+    documents = [document]
+    folder = Path(document.file).parent
+    for parent in documents:  # the list grows while it is read
+        for step in library.load(parent).steps:
+            if not step.runbook:
+                continue
+            with suppress(InputError):  # `check_children` reports a child that doesn't load
+                child = library.find_child(step.runbook, folder)
+                is_new = all(child.file != listed.file for listed in documents)
+                if is_new and not child.is_shipped:
+                    documents.append(child)
+    return documents
+
+
+def _empty_placements(tree: YamlTree) -> Iterator[RunbookError]:
+    """Yield an error for each `before` and `after` without a value.
+
+    Loading a runbook accepts them, so that signed extensions that have one still load.
+    """
+    document: Any = tree.value
+    for index, step in enumerate(document.get("steps") or ()):
+        for key in ("before", "after"):
+            if key in step and not step[key]:
+                line, column = tree.place(("steps", index, key)).key
+                hint = "Name a phase or step, or remove the key to follow the previous step."
+                message = f"`{key}` of step '{step['id']}' is empty"
+                yield RunbookError(message, file=tree.file, line=line, column=column, hint=hint)
+
+
+def _impassable_gates(
+    runbook: Runbook, load: Load, folder: Path, now_ms: int
+) -> Iterator[RunbookError]:
+    """Yield an error for each gate, also of a child, that a trust folder's people cannot pass."""
+    from drengine.engine.trust.approvers import describe_missing_approvers, who_may_approve  # noqa: PLC0415 - loads cryptography
+    from drengine.engine.trust.trust_folder import read_trust  # noqa: PLC0415 - as above
+
+    people = who_may_approve(read_trust(folder).register.people, at_ms=now_ms)
+    for parent_or_child in with_children(runbook, load):
+        for step in parent_or_child.steps:
+            if not step.gate:
+                continue
+            why = describe_missing_approvers(step.gate, people)
+            if not why or (step.gate.break_glass and people):
+                continue
+            hint = command("drengine key trust {} NAME --role ROLE   # a name and role", folder)
+            yield error_at(step.position, f"gate '{step.id}' {why} in {folder}", hint)

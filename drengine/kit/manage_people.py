@@ -1,0 +1,268 @@
+"""List a kit's people and their requests to join, and apply an owner's changes to them."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from drengine.ceremony.documents.fields import comparable
+from drengine.ceremony.documents.spoken_code import compare_words
+from drengine.common.errors import GuardError, InputFileError
+from drengine.common.files import require_new
+from drengine.common.times import DAY_MS, utc_seconds
+from drengine.engine.trust.approvers import TrustedPublicKey
+from drengine.estate.signed_estate import has_signed_settings
+from drengine.kit.format import members as changes
+from drengine.kit.format.members import JoinRequest
+from drengine.kit.format.version import OPERATOR, OWNER, Content, People, has_end
+from drengine.kit.identity import with_job_key
+from drengine.kit.journals import kit_runs
+from drengine.kit.kit import Kit
+from drengine.kit.publish import VersionProposal, proposals
+from drengine.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
+from drengine.kit.unsigned_recoveries import confirmed_calls, unsigned_incidents, unverified_calls
+from drengine.runbook.types.runbook import RunClass
+
+_REQUEST_DAYS: Final = 30
+_ADVISED_OWNERS: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class KitMember:
+    """One row in the list of people.
+
+    Attributes:
+        domain_shown: when a custodian last showed the security domain file; empty if never.
+    """
+
+    name: str
+    roles: tuple[str, ...] = ()
+    contact: str = ""
+    custodian: bool = False
+    domain_shown: str = ""
+
+
+def list_members(kit: Kit) -> list[KitMember]:
+    """Return the approvers and custodians as one list, without the people who were removed."""
+    people = kit.content.people
+    domain = kit.content.domain
+    now_ms = kit.home.clock().now_ms()
+    rows: dict[str, KitMember] = {}
+    for person in people.register.people:
+        is_removed = all(key.why_invalid(now_ms + 1) for key in person.keys)
+        if not is_removed:
+            contact = people.contacts.get(person.name, "")
+            rows[comparable(person.name)] = KitMember(person.name, person.roles, contact)
+    domain_shown_at = {
+        custody.proof.x5t_256: utc_seconds(custody.proof.at_ms)
+        for custody in custody_proofs(kit)
+        if custody.domain == domain["sha256"]
+    }
+    for holder in changes.share_holders(people, domain):
+        row = rows.get(comparable(holder.name)) or KitMember(holder.name, contact=holder.contact)
+        rows[comparable(holder.name)] = replace(
+            row, custodian=True, domain_shown=domain_shown_at.get(holder.x5t_256, "")
+        )
+    return [row for _, row in sorted(rows.items())]
+
+
+def pending_join_requests(kit: Kit) -> list[JoinRequest]:
+    """Return the recent requests to join that no owner has admitted, the oldest first."""
+    people = kit.content.people
+    since_ms = kit.home.clock().now_ms() - _REQUEST_DAYS * DAY_MS
+    pending: list[JoinRequest] = []
+    for request in sorted(join_requests(kit), key=lambda request: request.at_ms):
+        owner_and_key = people.register.owner_of(request.key.keyid)
+        if changes.is_admitted(people, request):
+            pending = [earlier for earlier in pending if not _withdraws(request, earlier)]
+        elif request.at_ms >= since_ms:
+            is_retired = owner_and_key is not None and has_end(owner_and_key[1])
+            if not is_retired:
+                pending.append(request)
+    return pending
+
+
+def _withdraws(admitted: JoinRequest, earlier: JoinRequest) -> bool:
+    """Return whether an admitted request to join makes an earlier request obsolete."""
+    if earlier.name != admitted.name:
+        return False
+    # Joining again without the custodian's key doesn't withdraw a custodian's request.
+    return bool(admitted.custody) or not earlier.custody
+
+
+def incident_started_with(kit: Kit, keyid: str) -> str:
+    """Return the id of the newest incident that a key has started without being an operator's.
+
+    Runs whose journal an operator has copied to the kit don't count. Empty if there is none.
+    """
+    for call in unverified_calls(kit):
+        is_own = call.unverified is not None and call.unverified.keyid == keyid
+        if is_own and call.run_class == RunClass.INCIDENT and not kit_runs(kit, call.run):
+            return call.run
+    return ""
+
+
+def starters_without_role(kit: Kit) -> list[str]:
+    """Return the names of people who drove an incident, but lack the operator role to sign it.
+
+    Only admitted people with a current key count, and only recent incidents that no operator has
+    signed or accepted.
+    """
+    unsigned_runs = {run for run, _, _ in unsigned_incidents(kit)}
+    if not unsigned_runs:
+        return []
+    names = []
+    for call in confirmed_calls(kit):
+        if call.unverified is None or call.run not in unsigned_runs:
+            continue
+        if owner_and_key := kit.content.people.register.owner_of(call.unverified.keyid):
+            person, key = owner_and_key
+            if OPERATOR not in person.roles and not has_end(key):
+                names.append(person.name)
+    return list(dict.fromkeys(names))
+
+
+def find_request_by_code(
+    requests: Iterable[JoinRequest], code: str, attempt: int = 1, name: str = ""
+) -> JoinRequest:
+    """Return the request to join whose code a person has read aloud.
+
+    Parameters:
+        attempt: how often a code has been tried, including this time; it only affects the hint.
+        name: the person whose code was asked for; empty if anyone's is accepted.
+
+    Raises:
+        GuardError: no request has the code, or it is another person's.
+    """
+    by_digest = {request.digest: request for request in requests}
+    comparison = compare_words(code, by_digest, accept_digits=True)
+    if comparison.matches:
+        found = by_digest[comparison.digest]
+        if name and found.name != name:
+            raise GuardError(
+                f"this is the code of {found.name}, not of {name}; nobody was admitted",
+                hint=f"Enter the code that {name} reads to you, or skip {name}.",
+            )
+        return found
+    hint = (
+        f"{comparison.describe_mistake(attempt)} Have the code read again. If it is right, the"
+        f" request was changed in the kit or is older than {_REQUEST_DAYS} days: the person runs"
+        " 'drengine join' again."
+    )
+    raise GuardError("no waiting request has this code; nobody was admitted", hint=hint.strip())
+
+
+def require_known_name(people: People, requests: Iterable[JoinRequest], name: str) -> str:
+    """Return `name` if it belongs to a person, a custodian or someone who has asked to join.
+
+    Raises:
+        InputError: nobody has the name.
+    """
+    other_names = [custodian.name for custodian in changes.custodians(people).values()]
+    other_names += [request.name for request in requests]
+    if people.find_person(name) or comparable(name) in map(comparable, other_names):
+        return name
+    raise changes.unknown_person(people, name)
+
+
+@dataclass(slots=True)
+class PeopleChanges:
+    """The changes of people that an owner asks for.
+
+    Attributes:
+        roles, dropped: a person's name, with the roles to add or to remove.
+        is_compromised: the keys of the people in `remove` were stolen.
+    """
+
+    now_ms: int
+    admit: list[JoinRequest] = field(default_factory=list)
+    roles: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
+    dropped: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
+    remove: tuple[str, ...] = ()
+    is_compromised: bool = False
+    job_key: TrustedPublicKey | None = None
+
+    def __bool__(self) -> bool:
+        return any((self.admit, self.roles, self.dropped, self.remove, self.job_key))
+
+    def apply(self, content: Content) -> Content:
+        """Return the content with these changes."""
+        people = content.people
+        now_ms = self.now_ms
+        for name in self.remove:
+            people = changes.remove(people, name, now_ms, is_compromised=self.is_compromised)
+        for request in self.admit:
+            people = changes.admit(people, request, now_ms)
+        for name, roles in self.roles:
+            people = changes.change_roles(people, name, now_ms, add=roles)
+        for name, roles in self.dropped:
+            people = changes.change_roles(people, name, now_ms, drop=roles)
+        if self.job_key:
+            people = with_job_key(people, self.job_key, now_ms)
+        return replace(content, people=people)
+
+
+def outdated_proposals(kit: Kit) -> list[VersionProposal]:
+    """Return the proposals that can't be signed any more, because another version came first.
+
+    A proposal is left out if it became the newest version, or if its owner has made a new one.
+    """
+    previous_proposals = proposals(kit, kit.chain[-2]) if len(kit.chain) > 1 else []
+    current_proposers = {proposal.by for proposal in proposals(kit)}
+    return [
+        proposal
+        for proposal in previous_proposals
+        if proposal.version.content != kit.content and proposal.by not in current_proposers
+    ]
+
+
+def enrolment_advice(content: Content) -> Iterator[str]:
+    """Yield whether enough custodians are enrolled, unless all of them are."""
+    shares = content.domain["custodians"]
+    enrolled_count = len(changes.share_holders(content.people, content.domain))
+    if enrolled_count < len(shares):
+        needed = content.domain["required"]
+        text = (
+            f"{enrolled_count} of {len(shares)} custodians are enrolled; a rebuild needs {needed}"
+        )
+        if enrolled_count < needed:
+            text += ", so too few are enrolled"
+        elif enrolled_count == needed:
+            text += ", so there is no spare if one can't be reached"
+        else:
+            text += ", so there are enough"
+        yield text
+
+
+def safety_advice(content: Content) -> Iterator[str]:
+    """Yield advice about too few owners, custodians or combiners, and about unsigned settings."""
+    owner_count = len(content.people.with_role(OWNER))
+    if owner_count < _ADVISED_OWNERS:
+        description = "one owner" if owner_count == 1 else "two owners, who must both sign"
+        yield f"the kit has {description}; appoint three, so that two can replace a lost one"
+    yield from enrolment_advice(content)
+    custodian_names = {custodian.name for custodian in changes.custodians(content.people).values()}
+    if all(person.name in custodian_names for person in content.people.register.people):
+        yield "everyone is a custodian, so nobody could be the combiner; one more person must join"
+    if content.known and not has_signed_settings(content.known):
+        yield (
+            "no owner has signed the HSM's region, firewall rules and role assignments, so approval"
+            " requests can't highlight new ones; an owner signs them with: drengine init"
+        )
+
+
+def export_folders(kit: Kit, folder: Path) -> list[Path]:
+    """Copy the trust folder and the custodians' register into a new folder; return their paths.
+
+    Raises:
+        InputFileError: `folder` already exists, or can't be written.
+    """
+    require_new(folder, "the people", option="--export")
+    sources = {"trust": trust_folder(kit), "register": register_folder(kit)}
+    try:
+        return [shutil.copytree(path, folder / name) for name, path in sources.items() if path]
+    except OSError as error:
+        raise InputFileError(f"writing {folder}: {error}", hint="Choose another folder.") from None

@@ -1,0 +1,143 @@
+"""Write the kit's verified content as the files and folders that plans and runs take."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from drengine.ceremony.documents.domain import DESCRIPTION_SCHEMA
+from drengine.ceremony.documents.register import is_ahead
+from drengine.ceremony.register.store import file_name_of
+from drengine.common.canonical_json import canonical
+from drengine.common.errors import InputFileError
+from drengine.common.files import read_text
+from drengine.engine.trust.enroll import trust_files
+from drengine.kit.config_file import ConfigFile
+from drengine.kit.format.members import Custody, JoinRequest, is_admitted, read_request
+from drengine.kit.kit import Kit
+
+REQUESTS: Final = "requests"
+
+
+def trust_folder(kit: Kit) -> Path:
+    """Write the kit's approvers, sealing keys and time-stamp roots as a trust folder; return it."""
+    people = kit.content.people
+    return kit.local.unpack("trust", trust_files(people.register, people.sealers, people.tsa))
+
+
+def join_requests(kit: Kit) -> Iterator[JoinRequest]:
+    """Yield every request to join, admitted or not. Anyone who can write to the kit can add one.
+
+    Admitted requests are also stored on this machine. Invalid files are reported and skipped.
+    """
+    for name in kit.names(REQUESTS):
+        data = kit.read_unverified(name)
+        if data is None:
+            continue
+        try:
+            request = read_request(data)
+        except ValueError as error:
+            kit.skip(name, f"it is not a request to join ({error})")
+            continue
+        if is_admitted(kit.content.people, request):
+            kit.local.keep(name, data)
+        yield request
+
+
+def custody_proofs(kit: Kit) -> list[Custody]:
+    """Return the admitted custodians' proofs that they have their key, the oldest first.
+
+    A proof that is dated in the future, by more than clocks may differ, is left out.
+    """
+    people = kit.content.people
+    now_ms = kit.home.clock().now_ms()
+    proofs = []
+    for request in join_requests(kit):
+        if not request.custody or not is_admitted(people, request):
+            continue
+        if not is_ahead(request.custody.proof.at_ms, now_ms):
+            proofs.append(request.custody)
+    return sorted(proofs, key=lambda custody: custody.proof.at_ms)
+
+
+def register_folder(kit: Kit) -> Path | None:
+    """Write the custodians' register and proofs to a local folder, and return it; None if empty."""
+    files = {name: text.encode() for name, text in kit.content.people.custodians.items()}
+    files |= {
+        file_name_of(custody.proof): custody.proof.to_bytes() for custody in custody_proofs(kit)
+    }
+    return kit.local.unpack("register", files) if files else None
+
+
+def domain_file(kit: Kit) -> Path:
+    """Return a local file with the security domain, or else with its public description.
+
+    It has the description if the kit doesn't store the security domain, or that can't be read.
+    """
+    domain = kit.content.domain
+    data = kit.get_object(domain["sha256"]) if kit.content.has_domain_file else None
+    name = "security-domain.json" if data else "security-domain-description.json"
+    data = data or canonical({"schema": DESCRIPTION_SCHEMA, **domain})
+    return kit.local.unpack("domain", {name: data}) / name
+
+
+def signed_runbooks(kit: Kit) -> Path:
+    """Return a folder with the runbooks of the kit's newest version."""
+    files = {name: text.encode() for name, text in kit.content.runbooks.items()}
+    return kit.local.unpack("runbooks", files)
+
+
+def runbook_for(kit: Kit, name: str) -> str:
+    """Return the path of the company's signed runbook in place of a shipped one, or else `name`."""
+    own_path = kit.content.config.runbooks.get(name)
+    if own_path is None:
+        return name
+    if has_unsigned_changes(kit, name):
+        kit.reporter.warning(
+            f"⚠ {own_path} differs from the signed runbook, and is ignored. An owner signs it"
+            " with: drengine init"
+        )
+    return str(signed_runbooks(kit) / f"{name}.yaml")
+
+
+def has_unsigned_changes(kit: Kit, name: str) -> bool:
+    """Return whether the local file of the company's runbook differs from the signed copy.
+
+    Returns False if the local file is missing or unreadable.
+    """
+    with suppress(InputFileError):  # a machine needs no checkout
+        local = read_text(local_path(kit, kit.content.config.runbooks[name]), "the runbook")
+        return local.splitlines() != kit.content.runbooks[f"{name}.yaml"].splitlines()
+    return False
+
+
+def notify_addresses(source: Kit | ConfigFile) -> list[dict[str, Any]]:
+    """Return the configured addresses, with the paths of their secrets resolved."""
+    return [
+        {name: absolute_reference(source, setting) for name, setting in address.items()}
+        for address in source.config.notify
+    ]
+
+
+def notify_file(kit: Kit) -> Path | None:
+    """Return the addresses to notify, as a file for `--notify`; None if there are none."""
+    addresses = notify_addresses(kit)
+    name = "notify.json"
+    return kit.local.unpack("notify", {name: canonical(addresses)}) / name if addresses else None
+
+
+def local_path(source: Kit | ConfigFile, written: str) -> Path:
+    """Resolve a path from the configuration. A relative path starts at `drengine.yaml`."""
+    file = source if isinstance(source, ConfigFile) else source.file
+    base = file.path.parent if file else Path()
+    return (base / os.path.expanduser(written)).absolute()  # noqa: PTH111 - never raises
+
+
+def absolute_reference(source: Kit | ConfigFile, value: Any) -> Any:
+    """Return a value of the configuration, with the path of a `file:PATH` secret resolved."""
+    if isinstance(value, str) and value.startswith("file:"):
+        return f"file:{local_path(source, value.removeprefix('file:'))}"
+    return value

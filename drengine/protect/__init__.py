@@ -1,0 +1,1 @@
+"""Protect an HSM before a loss."""

@@ -1,0 +1,475 @@
+"""Find the problems of an estate that the check's runbook can't see.
+
+They concern its people, its kit, its configuration, the company's signed runbooks, and the
+database of its fleet.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from drengine.azure.blocking_calls import run_in_loop
+from drengine.common.addresses import is_loopback
+from drengine.common.errors import DrError
+from drengine.common.ids import is_same_id, region_key
+from drengine.common.shell import command
+from drengine.estate.consumers.kinds import POSTGRES_SERVER
+from drengine.estate.differences.check_snapshot import STANDBY, Protected
+from drengine.estate.hsm.roles import ADMINISTRATOR
+from drengine.estate.hsm.settings import DiagnosticSetting, Lock
+from drengine.estate.inventory import Inventory
+from drengine.estate.signed_estate import role_assignments_in
+from drengine.evidence.report.readiness import ReadinessCheck, Todo
+from drengine.evidence.text import utc
+from drengine.host.commands.needs import missing_programs
+from drengine.host.connect import signed_in
+from drengine.host.home import Home
+from drengine.host.runbooks.library import shipped_runbook_names
+from drengine.host.sign_in import SignIn
+from drengine.kit.format.chain import SIGN_IT, find_by_words, why_words_outdated
+from drengine.kit.format.config import names_secret
+from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.kit import Kit
+from drengine.kit.local_copy import version_name
+from drengine.kit.lock import REWRITE_LOCK
+from drengine.kit.manage_people import enrolment_advice
+from drengine.kit.roles import gates_of, unfilled_roles
+from drengine.kit.runbooks import RunbookInUse, Runbooks
+from drengine.kit.storage import REHYDRATE, describe_archived
+from drengine.kit.survival import why_lost_with_hsm
+from drengine.kit.unpack import custody_proofs, has_unsigned_changes
+from drengine.protect.check.run import CheckJob
+from drengine.runbook.types.catalogue import COMMANDS
+from drengine.runbook.types.findings import Finding, format_count, format_names, warn
+from drengine.runs.check_history.history import YEAR_MS, HsmHistory
+from drengine.runs.history.task_checklist import Task
+
+_JOIN: Final = "drengine join --custodian-key FILE --sd-file FILE"
+_CUSTODIANS: Final = "custodians"
+_WHO_DELETES: Final = "Find out who or what deletes the kit's files."
+
+_THEN_SIGN: Final = "Then an owner signs the file: drengine init"
+
+_POSTGRES_ADDRESS: Final = re.compile(
+    rf"([a-z0-9-]+)\.(?:privatelink\.)?postgres\.database\.[a-z.]+|/.+/{POSTGRES_SERVER}/([a-z0-9-]+)"
+)
+_MOVE_DATABASE: Final = (
+    "If the HSM is lost, no worker can run its recovery. Move the database to a server in another"
+    " region that uses Microsoft-managed keys."
+)
+
+
+def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
+    """Return a finding of the runbook with a remedy for an estate that has a kit.
+
+    The runbook knows only its inputs, so its own remedies don't mention the kit.
+
+    If the kit has no custodians at all, a finding about custodians also becomes a blocking one.
+    """
+    if todo.rule != _CUSTODIANS:
+        return todo
+    advice = f"The custodian runs '{_JOIN}'. If they have left: drengine explain custodian-rekey"
+    if not kit.content.people.custodians:
+        todo = replace(
+            todo, message="no quorum can be reached: no custodian has joined", stops=True
+        )
+    if todo.stops:
+        advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"
+    elif todo.message.endswith("not enrolled"):
+        advice = ". ".join([*enrolment_advice(kit.content), advice])
+    return replace(todo, advice=advice)
+
+
+def point_to_tasks(check: ReadinessCheck, tasks: Sequence[Task]) -> ReadinessCheck:
+    """Return a check in which a consumer's finding refers to the consumer's open manual task.
+
+    The check would otherwise advise a switch that has already failed. Only the task has Azure's
+    response to that switch.
+    """
+
+    def with_task(todo: Todo) -> Todo:
+        # For a finding about a consumer without its key, this is the consumer's kind and name.
+        consumer = check.subjects.get(todo.message)
+        for task in reversed(tasks):
+            if consumer and not task.is_done and task.record.without_key == consumer:
+                show = command("drengine actions show {}", task.id)
+                return replace(todo, advice=f"Its manual task has the next step: {show}")
+        return todo
+
+    return replace(check, todo=tuple(map(with_task, check.todo)))
+
+
+def administrator_remarks(inventory: Inventory, principal: str) -> Iterator[str]:
+    """Yield a remark if the check ran as an administrator of the HSM.
+
+    It is no finding, because people run the check too, and the kit doesn't name the job's identity.
+    """
+    if any(
+        is_same_id(assignment.principal, principal) and is_same_id(assignment.role, ADMINISTRATOR)
+        for assignment in role_assignments_in(inventory)
+    ):
+        yield (
+            f"this check ran as {principal}, an administrator of the HSM. If that is the daily"
+            " job's identity, remove that role: drengine explain permissions"
+        )
+
+
+def safeguard_remarks(inventory: Inventory) -> Iterator[str]:
+    """Yield advice if the HSM has no lock, or sends its audit log nowhere.
+
+    What couldn't be read today is unknown, and gets no advice; another finding reports that.
+    """
+    hsm = inventory["hsm"]
+    kept = inventory.get("kept", {})
+    has_no_lock = inventory.get(Lock.MEMBER) == [] and not inventory.get("is_locked_above")
+    if has_no_lock and Lock.MEMBER not in kept:
+        create = command("az lock create -n keep --lock-type CanNotDelete --resource {}", hsm["id"])
+        yield f"no lock was found that protects {hsm['name']} from deletion. To add one: {create}"
+
+    settings = inventory.get(DiagnosticSetting.MEMBER)
+    if settings is None or DiagnosticSetting.MEMBER in kept:
+        return
+    if not any(DiagnosticSetting.parse(setting).sends_audit_log for setting in settings):
+        create = command(
+            "az monitor diagnostic-settings create -n audit --resource {} --logs {}"
+            " --workspace WORKSPACE_ID",
+            hsm["id"],
+            '[{"category":"AuditEvent","enabled":true}]',
+        )
+        yield (
+            f"no audit log was found for {hsm['name']}; only that log shows who deleted or disabled"
+            f" a key. To turn it on: {create}"
+        )
+
+
+def people_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield a finding for each role that too few people have, and one about the domain file.
+
+    The latter is yielded if no custodian has proved within the last year that they still have the
+    security domain file.
+    """
+    for role, text, blocks in unfilled_roles(kit, gates_of(kit)):
+        give_role = command("drengine people --role NAME={}", role)
+        advice = f"A person runs 'drengine join'; then an owner runs: {give_role}"
+        yield Todo("roles", text, advice, stops=blocks)
+    sha256 = kit.content.domain.get("sha256")
+    shown_at_ms = [
+        custody.proof.at_ms for custody in custody_proofs(kit) if custody.domain == sha256
+    ]
+    if not shown_at_ms or kit.home.clock().now_ms() - shown_at_ms[-1] > YEAR_MS:
+        when = f"since {utc(shown_at_ms[-1])[:10]}" if shown_at_ms else "yet"
+        text = f"no custodian has shown the security domain file {when}"
+        yield Todo("domain-file", text, f"A rebuild needs it. A custodian runs: {_JOIN}")
+
+
+def restore_domain_file(kit: Kit) -> list[Todo]:
+    """Put the stored security domain file back into the kit if the kit has lost it.
+
+    The result has one finding if the file was lost, whether or not it could be put back.
+    """
+    sha256 = kit.content.domain["sha256"] if kit.content.has_domain_file else ""
+    if not sha256 or not kit.lacks_object(sha256):
+        return []
+    text = "the stored security domain file was deleted from the kit, or changed"
+    data = kit.get_object(sha256)
+    if data is None:
+        advice = "An owner stores it again: drengine init --store-domain --sd-file FILE"
+        return [Todo("kit-domain", text, f"{_WHO_DELETES} {advice}")]
+    kit.put_object(data)
+    kit.flush()
+    if kit.problem or kit.lacks_object(sha256):
+        advice = "Correct the kit's other findings; the next check on this machine puts it back."
+        return [Todo("kit-domain", f"{text}, and couldn't be put back", advice)]
+    return [Todo("kit-domain", f"{text}; it was put back from this machine's copy", _WHO_DELETES)]
+
+
+def kit_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield a finding for each problem that this command has had with the kit so far.
+
+    The findings also say how `drengine.yaml` and `drengine.lock` differ from the kit.
+    """
+    if kit.problem:
+        yield Todo("kit", f"nothing is stored in the kit: {kit.problem.message}", kit.problem.hint)
+    if kit.skipped:
+        text = f"{format_count(len(kit.skipped), 'file')} of the kit can't be used"
+        advice = "Find out who changed the kit; then restore or remove each file."
+        yield Todo("kit-files", f"{text}: {format_names(sorted(kit.skipped))}", advice)
+    if kit.half_signed:
+        yield Todo("kit-release", f"the kit's {kit.half_signed.describe()}", SIGN_IT, stops=True)
+    if archived := kit.storage.archived_names():
+        yield Todo("kit-archived", describe_archived(archived), REHYDRATE)
+    if kit.deleted:
+        numbers = [str(version.number) for version in kit.deleted]
+        text = (
+            f"{format_count(len(numbers), 'version')} had been deleted from the kit:"
+            f" {format_names(numbers)}"
+        )
+        advice = "The next write to the kit puts them back."
+        if any(version_name(version) in kit.skipped for version in kit.deleted):
+            advice = "Remove the files that have their names; the next write then puts them back."
+        yield Todo("kit-versions", text, f"{advice} {_WHO_DELETES}")
+    yield from _config_file_findings(kit)
+
+
+def _config_file_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield a finding for each way that `drengine.yaml` or its lock file differs from the kit."""
+    if kit.file is None or kit.is_held_back:  # the file may be newer than this machine's version
+        return
+    name = kit.file.path.name
+    if kit.lock:
+        if kit.lock.problem:
+            yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
+        elif unusable := _secrets_without_lock(kit):
+            text = (
+                f"{kit.lock.path.name} is missing, or lacks the version that {name} names: while"
+                " the kit is down, a job on an empty runner can't use the secrets of"
+                f" {', '.join(unusable)}"
+            )
+            advice = (
+                "An owner runs 'drengine people' in its folder, and commits the lock. Check that"
+                " .gitignore doesn't exclude it, as *.lock does."
+            )
+            yield Todo("kit-lock", text, advice)
+    if why := _why_checkout_outdated(kit, kit.file.config.fingerprint):
+        advice = "An owner runs 'drengine people' in its folder, and commits the updated files."
+        yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
+    if kit.edits:
+        text = f"{name} has changes that no owner has signed: {', '.join(kit.edits)}"
+        if container := kit.effective_edits.get("container_url"):
+            signed = kit.content.config.container_url
+            text += f"; the backups go to {container}, not to the signed {signed}"
+        yield Todo("unsigned", text, "Undo them, or have an owner sign them: drengine init")
+
+
+def _secrets_without_lock(kit: Kit) -> list[str]:
+    """Return the settings whose secrets a new machine couldn't use during an outage of the kit.
+
+    Such a machine verifies `drengine.yaml` with `drengine.lock`. So the result is empty if that
+    file has the version of the kit that the fingerprint in `drengine.yaml` names.
+    """
+    if kit.file is None or kit.lock is None:
+        return []
+    config = kit.file.config
+    versions_in_lock = (version for version in kit.chain if version in kit.lock.versions.values())
+    if find_by_words(versions_in_lock, config.fingerprint):
+        return []
+    # The heartbeat isn't among them: a job without its kit sends none.
+    return [key for key in ("notify", "storage_sas") if names_secret(getattr(config, key))]
+
+
+def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
+    """Return why `drengine.yaml` and `drengine.lock` must be updated; empty if they needn't be.
+
+    They must be if a newer version of the kit takes something away, such as a key or a role. A
+    version that only admits a person or changes a setting is no reason.
+    """
+    # There are newer versions whose fingerprint no one has confirmed on this machine.
+    if kit.unconfirmed:
+        return f"in version {kit.version.number + 1}, the owners or their keys changed"
+    if why := why_words_outdated(kit.chain, fingerprint):
+        return why
+    in_lock = kit.lock.versions.values() if kit.lock else ()
+    locked = [version for version in kit.chain if version in in_lock]
+    return why_words_outdated(kit.chain, locked[-1].words) if locked else ""
+
+
+def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
+    """Yield a finding if a complete check didn't find the configured standby.
+
+    A standby that earlier checks found and that is now missing gets no finding here, because it is
+    already reported as a missing resource. That ends when an operator accepts the loss.
+    """
+    name = kit.config.standby.lower()
+    if name in ("", history.hsm):  # after a takeover, `standing_findings` asks for a new one
+        return
+    tracker = history.resource_tracker
+    reported_missing = [
+        resource
+        for resource, loss in tracker.missing.items()
+        if loss.key not in history.work.accepted
+    ]
+    resources = (*tracker.present, *reported_missing)
+    if not any((resource.kind, resource.name) == (STANDBY, name) for resource in resources):
+        advice = (
+            "Build one: drengine explain mhsm-standby-build. An owner changes or removes 'standby'"
+            " in drengine.yaml, and runs: drengine init"
+        )
+        yield Todo("no-standby", f"the configured standby {name} was not found", advice)
+
+
+async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn) -> list[Finding]:
+    """Return the reasons why the kit would be lost together with the production HSM.
+
+    The list is also empty if the HSM isn't found. An error while reading Azure becomes a warning.
+    """
+    container = production.storage.get("container_url", kit.config.container_url)
+    try:
+        async with signed_in(
+            kit.home,
+            sign_in,
+            only_reads=True,
+            hsms=[production.hsm],
+            silence=sign_in.silence,
+            is_urgent=True,  # lists may hang while another region is down
+        ) as session:
+            hsm = await session.cloud.hsms.find(production.hsm)
+            if not hsm:
+                return []
+            return await why_lost_with_hsm(session.cloud, kit.address, hsm, container)
+    except DrError as error:
+        text = f"the kit's storage account was not checked: {error.message}"
+        return [warn("kit-storage", text, error.hint)]
+
+
+def runbook_findings(kit: Kit) -> Iterator[Todo]:
+    """Yield the problems of the company's own runbooks that are signed in the kit.
+
+    A runbook may have unsigned changes, fail to load, lack an input's value or a program, or be
+    unable to run as the child of a shipped runbook.
+    """
+    runbooks = Runbooks(kit)
+    for name, file in runbooks.signed.items():
+        if has_unsigned_changes(kit, name):
+            text = f"{file} has changed since it was signed, so runs still use the signed copy"
+            yield Todo("runbook-unsigned", text, f"Review the changes. {_THEN_SIGN}")
+        try:
+            yield from _missing_inputs_and_programs(runbooks.find(name), file, kit)
+        except DrError as error:
+            text = f"the signed copy of {file} doesn't load: {error.message}"
+            yield Todo("runbook", text, f"{error.hint or 'Correct it.'} {_THEN_SIGN}")
+    if not runbooks.signed:
+        return
+    for name in shipped_runbook_names():
+        for text in runbooks.usable(name).left_out:
+            advice = f"Use 'extends', and give each of your own inputs a default. {_THEN_SIGN}"
+            yield Todo("runbook-child", text, advice)
+
+
+def unchanged_gate_remarks(kit: Kit) -> Iterator[str]:
+    """Yield a remark for each change to a gate that other shipped runbooks don't get.
+
+    A company's runbook can rename a role or require more approvals, but only for itself.
+    """
+    runbooks = Runbooks(kit)
+
+    def remark(change: str, names: list[str]) -> Iterator[str]:
+        if names:
+            listed = ", ".join(dict.fromkeys(names))
+            yield f"{change}, but not in these runbooks unless you extend them too: {listed}"
+
+    for name, file in runbooks.signed.items():
+        own_runbook = runbooks.usable(name).runbook
+        if not (own_runbook.roles or own_runbook.approvals):
+            continue
+        gates = [
+            (other, step.id, step.gate)
+            for other in shipped_runbook_names()
+            for step in runbooks.usable(other).steps()
+            if step.gate
+        ]
+        for old_role, new_role in own_runbook.roles.items():
+            names = [other for other, _, gate in gates if old_role in gate.roles]
+            yield from remark(f"{file} renames the role {old_role} to {new_role}", names)
+        for raised_step, approvals in own_runbook.approvals.items():
+            names = [
+                other
+                for other, step_id, gate in gates
+                if step_id == raised_step and gate.approvals < approvals
+            ]
+            yield from remark(f"{file} requires {approvals} approvals at {raised_step}", names)
+
+
+def _missing_inputs_and_programs(runbook: RunbookInUse, file: str, kit: Kit) -> Iterator[Todo]:
+    """Yield each input of a runbook that has no value, and each program that is missing here."""
+    for spec in runbook.own_inputs:
+        if not (spec.optional or spec.has_default or spec.name in kit.config.check):
+            text = f"{file} has no value for the input '{spec.name}', so someone must type one"
+            yield Todo(
+                "runbook-input", text, f"Give it a default, or make it optional. {_THEN_SIGN}"
+            )
+    for step in runbook.steps():
+        if step.action not in COMMANDS:
+            continue
+        variables: Any = step.with_.get("environment") or {}
+        for program in missing_programs(step.with_, variables.get("PATH")):
+            text = f"step '{step.id}' of {file} runs {program}, which this machine doesn't have"
+            yield Todo("runbook-program", text, "Install it here, and wherever you recover.")
+
+
+def with_fleet_database(
+    job: CheckJob, configured: str, check: ReadinessCheck, protected: Protected
+) -> ReadinessCheck:
+    """Return the check with findings and remarks about the database of the fleet's workers.
+
+    It is a finding if the database uses the HSM's keys. It is a remark if the database is in the
+    HSM's region, or couldn't be checked.
+
+    Parameters:
+        configured: `fleet_database` of `drengine.yaml`, a host name or resource id. If it is
+            empty, the hosts of the job's own database are checked.
+        protected: the resources that the check found.
+    """
+    todo = list(check.todo)
+    remarks = list(check.known)
+    addresses = [configured] if configured else _database_hosts(job.home)
+    for address in addresses:
+        server = _server_name(address)
+        id_suffix = f"/{POSTGRES_SERVER}/{server}"  # a server's name is unique in its cloud
+        for resource in sorted(protected.resources):
+            is_database = resource.id == address.lower() or resource.id.endswith(id_suffix)
+            if resource.is_consumer and is_database:
+                text = (
+                    f"the fleet's database depends on {check.hsm}: the {resource.kind}"
+                    f" {resource.name}"
+                )
+                todo.append(Todo("fleet-database", f"{text} uses its keys", _MOVE_DATABASE))
+        if server:
+            remarks += run_in_loop(_region_advice(job, server, check.hsm))
+        elif not address.startswith("/"):  # a host name, such as an alias
+            remarks.append(
+                f"the fleet's database {address} wasn't checked, because that isn't an Azure"
+                " server's own name. Set fleet_database in drengine.yaml: drengine explain fleet"
+            )
+        elif len(todo) == len(check.todo):  # a resource id that matches no consumer
+            remarks.append(f"{address} isn't a known consumer; whether it exists wasn't checked")
+    return replace(check, todo=tuple(todo), known=tuple(remarks))
+
+
+def _server_name(address: str) -> str:
+    """Return the Azure PostgreSQL server in a host name or resource id; empty if it has none."""
+    match = _POSTGRES_ADDRESS.fullmatch(address.lower())
+    if not match:
+        return ""
+    return match[1] or match[2]
+
+
+def _database_hosts(home: Home) -> list[str]:
+    """Return the remote hosts of the job's own database, without sockets and loopback."""
+    if not home.database:
+        return []
+    from drengine.engine.journal.postgres_database import connection_options  # noqa: PLC0415 - an extra
+
+    hosts = connection_options(home.database).get("host") or os.environ.get("PGHOST", "")
+    return [
+        host for host in hosts.split(",") if host and host[0] not in "/@" and not is_loopback(host)
+    ]
+
+
+async def _region_advice(job: CheckJob, server: str, hsm_name: str) -> list[str]:
+    """Return a remark if a server is in the HSM's region, or if its region can't be read."""
+    subject = f"the fleet's database {server}"
+    try:
+        async with signed_in(job.home, job.sign_in, only_reads=True, hsms=[hsm_name]) as session:
+            region = await session.cloud.subscription.region_of(POSTGRES_SERVER, server)
+            hsm = await session.cloud.hsms.find(hsm_name)
+    except DrError as error:
+        return [f"the region of {subject} wasn't checked: {error.message}"]
+    if not region:
+        return [f"{subject} wasn't found, so it wasn't checked. Give this job Reader access to it."]
+    if hsm and region == region_key(hsm.location):
+        return [f"{subject} is in the HSM's region, {region}. Move it, or add a replica elsewhere."]
+    return []

@@ -1,0 +1,279 @@
+"""Derive the Azure roles that an estate needs, and find the permissions that are missing.
+
+The custom roles of the operator and the daily job come from what their actions declare. Each
+permission that the operator or the HSM's identity lacks is reported with a command that grants it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from drengine.actions.inventory.canaries import needs_signing
+from drengine.actions.lookup.storage import is_blocked_by_firewall, try_read
+from drengine.actions.permissions import ActionsByScope, required_permissions
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.gather import each
+from drengine.common.ids import group_of, is_same_id, part_of_id
+from drengine.common.shell import command
+from drengine.estate.azure_permissions import find_missing_actions
+from drengine.estate.azure_resources import HsmResource, StorageTarget
+from drengine.estate.backup_folders import FOLDER_START, account_of
+from drengine.estate.hsm.roles import ADMINISTRATOR, BUILT_IN, CRYPTO_USER, DAILY_JOB
+from drengine.estate.inventory import Inventory
+from drengine.host.connect import SignedIn
+from drengine.host.runbooks.library import catalogue
+from drengine.kit.format.config import Config
+from drengine.kit.kit import Kit
+from drengine.kit.runbooks import Runbooks
+from drengine.protect.init.request import Setup
+from drengine.recover.planner import options
+from drengine.runbook.types.catalogue import ActionSpec
+from drengine.runbook.types.findings import format_names
+
+_RECOVERY_OPTIONS: Final = (
+    options.UNDELETE,
+    options.TAKE_OVER,
+    options.CATCH_UP,
+    options.REBUILD,
+    options.FAIL_OVER,
+)
+OPERATOR_RUNBOOKS: Final = (
+    *_RECOVERY_OPTIONS,
+    options.TRIAGE,
+    "consumers-repoint",
+    "mhsm-protect-again",
+)
+JOB_RUNBOOKS: Final = ("mhsm-backup-readiness",)
+
+WRITER: Final = "Storage Blob Data Contributor"
+_ASSIGN: Final = "az role assignment create --assignee-object-id {} --role {} --scope"
+
+_MissingPermissions = AsyncIterator[tuple[str, list[str]]]
+"""For each missing permission, a description and the commands that grant it."""
+
+
+def action_specs(kit: Kit | None, runbooks: Iterable[str]) -> list[ActionSpec]:
+    """Return the specs of the actions that these runbooks and their children use.
+
+    Without a kit, the runbooks are the shipped ones. Steps that clean up are left out.
+    """
+    in_use = map(Runbooks(kit).usable, runbooks)
+    # Cleaning up after a cancelled run would need the permission to purge every HSM.
+    actions = {step.action for runbook in in_use for step in runbook.steps() if not step.clean_up}
+    return [spec for name, spec in catalogue().actions.items() if name in actions]
+
+
+def operator_needs(kit: Kit, inventory: Inventory) -> ActionsByScope:
+    """Return the permissions that this estate's recovery options need, by scope."""
+    config = kit.content.config
+    specs = action_specs(kit, OPERATOR_RUNBOOKS)
+    instances = [str(instance["id"]) for instance in inventory.get("instances") or ()]
+    consumers = [str(consumer["id"]) for consumer in inventory.get("consumers") or ()]
+    standbys = [str(standby["id"]) for standby in inventory.get("standbys") or ()]
+    needs: ActionsByScope = {}
+    for hsm in (config.hsm, *standbys):
+        inputs = {"resource_group": group_of(hsm), "storage_identity": config.storage_identity}
+        needs |= required_permissions(
+            specs, inputs, part_of_id(hsm, "subscriptions"), instances, consumers
+        )
+
+    failover_actions = [action for spec in specs for action in spec.permissions.instance_groups]
+    failover_groups = inventory.get("failover_groups") or ()
+    for scope in {group_of(failover_group["id"]) for failover_group in failover_groups}:
+        needs[scope] = (*needs.get(scope, ()), *failover_actions)
+    return needs
+
+
+def operator_role(config: Config, needs: ActionsByScope) -> dict[str, Any]:
+    """Return the operator's role definition, for `az role definition create`.
+
+    The role has no data action: assigned to a resource group, that would open every blob in it.
+    """
+    changing_actions = {
+        action for actions in needs.values() for action in actions if not action.endswith("/read")
+    }
+    subscriptions = {part_of_id(scope, "subscriptions").lower() for scope in needs}
+    return {
+        "Name": f"drengine-operator-{config.hsm_name}",
+        "IsCustom": True,
+        "Description": f"Recovers {config.hsm_name}, and switches its consumers.",
+        "Actions": ["*/read", *sorted(changing_actions)],
+        "NotActions": [],
+        "AssignableScopes": [
+            f"/subscriptions/{subscription}" for subscription in sorted(subscriptions)
+        ],
+    }
+
+
+def job_actions(kit: Kit | None) -> set[str]:
+    """Return every data action inside the HSM that the daily job may need."""
+    specs = action_specs(kit, JOB_RUNBOOKS)
+    declared = {action for spec in specs for action in spec.permissions.inside_hsm}
+    return declared | {"roleDefinitions/read/action"}  # without it, no custom role can be read
+
+
+def job_role(kit: Kit, inventory: Inventory) -> dict[str, Any]:
+    """Return the daily job's role inside the HSM, for `az keyvault role definition update`.
+
+    Outside the HSM, the job needs no custom role, because it only reads there.
+    """
+    actions = job_actions(kit)
+    if not kit.content.config.check.get("check_restore", True):  # this role also allows a restore
+        actions = {action for action in actions if not action.startswith("restore/")}
+    if not needs_signing(inventory):
+        actions.discard("keys/sign/action")
+    return {
+        "name": DAILY_JOB,
+        "roleName": "drengine-daily-job",
+        "description": "Takes backups and inventories.",
+        "actions": [],
+        "notActions": [],
+        "dataActions": [f"Microsoft.KeyVault/managedHsm/{action}" for action in sorted(actions)],
+        "notDataActions": [],
+    }
+
+
+async def blob_role_command(session: SignedIn, role: str, url: str, principal: str = "") -> str:
+    """Return the command that gives a role on a container, by default to the caller."""
+    assign = command(_ASSIGN, principal or session.identity.principal, role)
+    account, _ = await try_read(session.cloud.subscription.storage_account(account_of(url)))
+    id_lookup = command('"$(az storage account show -n {} --query id -o tsv)"', account_of(url))
+    container = command("/blobServices/default/containers/{}", url.rpartition("/")[2])
+    account_id = command("{}", account.id) if account else id_lookup
+    return f"{assign} {account_id}{container}"
+
+
+@dataclass(frozen=True, slots=True)
+class PermissionCheck:
+    """Checks the permissions of the operator and of the HSM's identity.
+
+    Attributes:
+        role: the name of the custom role in `role_file`, which covers `needs`.
+    """
+
+    setup: Setup
+    config: Config
+    hsm: HsmResource
+    needs: ActionsByScope
+    role: str
+    role_file: Path
+
+    async def missing(self, session: SignedIn) -> list[dict[str, Any]]:
+        """Return each missing permission with its commands, and warn of a check that fails."""
+        missing: list[dict[str, Any]] = []
+        for check in (
+            self._check_azure_roles,
+            self._check_hsm_roles,
+            self._check_backup_access,
+            self._check_storage_identity,
+        ):
+            try:
+                missing += [
+                    {"what": what, "command": commands} async for what, commands in check(session)
+                ]
+            except AzureError as error:
+                self.setup.warn(f"Some permissions were not checked: {error.message}")
+        return missing
+
+    async def _check_azure_roles(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the commands that give the caller the Azure permissions in `needs` that they lack.
+
+        They come as one item, with a description. A scope that lacks only reads gets the Reader
+        role.
+        """
+        scopes = sorted(self.needs, key=str.lower)
+        me = session.identity.principal
+        permissions_per_scope = await each(
+            session.cloud.subscription.permissions, scopes, at_once=16
+        )
+        role_by_scope: dict[str, str] = {}
+        for scope, permissions in zip(scopes, permissions_per_scope, strict=True):
+            missing_actions = find_missing_actions(permissions, self.needs[scope])
+            if not missing_actions:
+                continue
+            if role_by_scope.get(group_of(scope)) == self.role:
+                continue  # the assignment on the resource group covers this scope
+            only_reads = all(action.endswith("/read") for action in missing_actions)
+            role_by_scope[scope] = "Reader" if only_reads else self.role
+        commands = [
+            command(_ASSIGN + " {}", me, role, scope) for scope, role in role_by_scope.items()
+        ]
+        if self.role in role_by_scope.values():
+            create = "az role definition create --role-definition {}"
+            commands.insert(0, command(create, f"@{self.role_file}"))
+        if commands:
+            places = format_names([scope.rpartition("/")[2] for scope in role_by_scope])
+            yield f"You lack permissions for a recovery on {places}", commands
+
+    async def _check_hsm_roles(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the commands that make the caller the HSM's Administrator and Crypto User.
+
+        Nothing is yielded if they have both roles, directly or through a group. If the assignments
+        can't be read, both count as missing.
+        """
+        me = session.identity.principal
+        groups = await session.cloud.identity.groups()
+        description = f"You lack roles inside {self.hsm.name}"
+        try:
+            assignments = await session.cloud.hsm(self.hsm.uri).role_assignments()
+        except NotAuthorized:
+            assignments = ()
+            description = f"{description}, or its firewall refuses this machine"
+        my_principals = {principal.lower() for principal in (me, *(groups or ()))}
+        my_roles = {
+            assignment.role
+            for assignment in assignments
+            if assignment.principal.lower() in my_principals
+        }
+        text = "az keyvault role assignment create --hsm-name {} --role {} --assignee-object-id {}"
+        commands = [
+            command(text + " --scope {}", self.hsm.name, BUILT_IN[role][0], me, scope)
+            for role, scope in ((ADMINISTRATOR, "/"), (CRYPTO_USER, "/keys"))
+            if role not in my_roles
+        ]
+        if commands:
+            is_sure = groups is not None and my_roles <= BUILT_IN.keys()
+            if not is_sure:
+                description = f"{description}, unless a group or a custom role covers them"
+            yield description, commands
+
+    async def _check_backup_access(self, session: SignedIn) -> _MissingPermissions:
+        """Yield the command for the blob reader role, if the caller may not list the backups.
+
+        Nothing is yielded if the account's firewall is the cause, because no role would help.
+        """
+        url = self.config.container_url
+        try:
+            await session.cloud.storage.list_folders(StorageTarget(url), FOLDER_START)
+        except NotAuthorized as error:
+            if not await is_blocked_by_firewall(session.cloud, url, error):
+                grant = await blob_role_command(session, "Storage Blob Data Reader", url)
+                yield "You can't list the backups", [grant]
+
+    async def _check_storage_identity(self, session: SignedIn) -> _MissingPermissions:
+        """Yield what the backup identity lacks, with the commands that correct it.
+
+        It must exist, be attached to the HSM, and be allowed to write to the backup container.
+        """
+        identity = self.config.storage_identity
+        if not identity:
+            return
+        url = self.config.container_url
+        hsm = self.hsm
+        subscription = session.cloud.subscription
+        name = identity.rpartition("/")[2]
+        principal = await subscription.principal_of(identity)
+        if principal is None:
+            create = command("az identity create -g {} -n {}", group_of(identity), name)
+            yield f"The identity {name} doesn't exist; create it, and repeat this command", [create]
+            return
+        if not any(is_same_id(identity, attached) for attached in hsm.identities):
+            text = "az keyvault update-hsm -g {} --hsm-name {} --mi-user-assigned {}"
+            attach = command(text, group_of(hsm.id), hsm.name, [*hsm.identities, identity])
+            yield f"The identity {name} isn't attached to {hsm.name}", [attach]
+        if not await subscription.may_write_blobs(principal, url):
+            grant = await blob_role_command(session, WRITER, url, principal)
+            yield f"The identity {name} has no built-in role that writes the backups", [grant]

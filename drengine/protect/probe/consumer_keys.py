@@ -1,0 +1,164 @@
+"""Keep track of which key each recorded consumer uses, with a limited number of requests.
+
+The inventory has each consumer's key, but that may have been rotated since. Asking all consumers
+every minute would use up Azure's limits, such as 800 reads of storage accounts in five minutes. So
+they take turns, and their responses are kept for the next probes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import urlsplit
+
+from drengine.actions.key_use.instances import as_instance
+from drengine.azure.ports import Cloud
+from drengine.common.addresses import is_on_host
+from drengine.common.errors import AzureError
+from drengine.common.gather import each, gather
+from drengine.estate.azure_resources import Consumer, Instance
+from drengine.estate.consumers.kinds import (
+    MANAGED_INSTANCE,
+    SQL_SERVER,
+    SWITCHED,
+    as_consumer,
+    kind_of,
+)
+from drengine.estate.inventory import Inventory
+from drengine.recover.planner.key_coverage import KeyInUse
+from drengine.recover.planner.read_keys import try_read
+
+PER_TURN: Final = 32
+"""How many consumers a routine probe asks at most."""
+
+_AT_ONCE: Final = 16
+
+
+@dataclass(slots=True)
+class WatchedConsumer:
+    """A consumer of the inventory, and what is known about its key.
+
+    Attributes:
+        recorded_uri: its key in the inventory.
+        answered_uri: the key that it last showed a probe; empty if it was deleted or stopped, and
+            None if no response was kept.
+        is_confirmed: whether it has responded to this probe.
+        error: why it has not, if it was asked.
+    """
+
+    resource: Instance | Consumer
+    recorded_uri: str
+    answered_uri: str | None = None
+    is_confirmed: bool = False
+    error: AzureError | None = None
+
+    @property
+    def answer_id(self) -> str:
+        """Identifies its response, which is obsolete once an inventory records another key."""
+        return f"{self.resource.id} {self.recorded_uri}".lower()
+
+    @property
+    def uri(self) -> str:
+        """Its last known key."""
+        return self.recorded_uri if self.answered_uri is None else self.answered_uri
+
+    @property
+    def hsm(self) -> str:
+        """The HSM of its last known key, in lower case; empty if that isn't in an HSM."""
+        name, is_hsm, _ = (urlsplit(self.uri).hostname or "").partition(".managedhsm.")
+        return name.rpartition(".")[2] if is_hsm else ""  # the host may begin with a region
+
+    @property
+    def use(self) -> KeyInUse:
+        """Its last known key version."""
+        resource = self.resource
+        kind = resource.type if isinstance(resource, Consumer) else MANAGED_INSTANCE
+        return KeyInUse.of(f"{kind_of(kind).singular} {resource.name}", self.uri)
+
+    @property
+    def is_server(self) -> bool:
+        """Whether it is a SQL Database server."""
+        return isinstance(self.resource, Consumer) and self.resource.type == SQL_SERVER
+
+    @property
+    def can_be_asked(self) -> bool:
+        """Whether drengine can read the key of this kind of resource directly."""
+        return not isinstance(self.resource, Consumer) or self.resource.type in SWITCHED
+
+    def is_on(self, hsm: str) -> bool:
+        """Return whether its last known key is in the HSM with this name."""
+        return bool(hsm) and self.hsm == hsm.lower()
+
+
+def list_watched(inventory: Inventory, answers: Mapping[str, str]) -> list[WatchedConsumer]:
+    """Return an inventory's consumers, with the responses that earlier probes have kept."""
+    watched = [
+        WatchedConsumer(as_instance(entry), str((entry.get("protector") or {}).get("uri") or ""))
+        for entry in inventory.get("instances") or ()
+    ]
+    others = map(as_consumer, inventory.get("consumers") or ())
+    watched += [WatchedConsumer(other, _uri_in_use(other)) for other in others]
+    for consumer in watched:
+        consumer.answered_uri = answers.get(consumer.answer_id)
+    return watched
+
+
+async def ask_consumers(
+    cloud: Cloud,
+    watched: Sequence[WatchedConsumer],
+    is_urgent: Callable[[WatchedConsumer], bool],
+    turn: int,
+    seconds: float,
+) -> None:
+    """Ask the consumers whose turn it is, and the urgent ones. Each keeps its own result.
+
+    Parameters:
+        is_urgent: is called just before a consumer would be asked out of turn.
+        turn: a number that grows by one with each probe.
+    """
+    askable = [consumer for consumer in watched if consumer.can_be_asked]
+    count = math.ceil(len(askable) / PER_TURN) or 1
+    # The others follow in changing order, so that those that hang don't always come first.
+    due, *later = (askable[(turn + step) % count :: count] for step in range(count))
+    timeout = AzureError(f"no response within {seconds:.0f} s", transient=True)
+
+    async def ask(consumer: WatchedConsumer) -> None:
+        consumer.error = timeout  # stays if the read is cancelled
+        try:
+            consumer.answered_uri = await _read_uri(cloud, consumer.resource)
+        except AzureError as error:
+            consumer.error = error
+        else:
+            consumer.error = None
+            consumer.is_confirmed = True
+
+    async def ask_if_urgent(consumer: WatchedConsumer) -> None:
+        if is_urgent(consumer):
+            await ask(consumer)
+
+    others = [consumer for group in later for consumer in group]
+    reads = gather(each(ask, due, at_once=PER_TURN), each(ask_if_urgent, others, at_once=_AT_ONCE))
+    await try_read(reads, None, [], seconds)
+
+
+async def _read_uri(cloud: Cloud, resource: Instance | Consumer) -> str:
+    """Return the key that a resource uses now; empty if it is deleted or stopped."""
+    if isinstance(resource, Consumer):
+        consumer = await cloud.consumers.read(resource)
+        return _uri_in_use(consumer) if consumer else ""
+    try:
+        return (await cloud.sql.protector(resource.id)).uri
+    except AzureError:
+        instance = await try_read(cloud.sql.get(resource.id), resource, [])
+        if instance is None or instance.is_stopped:
+            return ""
+        raise
+
+
+def _uri_in_use(consumer: Consumer) -> str:
+    """Return a consumer's key, with the version that it reports if it follows the newest one."""
+    host = urlsplit(consumer.key_uri).hostname or ""
+    is_reported = consumer.used_uri and is_on_host(consumer.used_uri, host)
+    return consumer.used_uri if is_reported else consumer.key_uri

@@ -1,0 +1,117 @@
+"""Keep what one probe leaves for the next, in the folder `probe` of the state directory.
+
+A missing or damaged file counts as absent: at worst, a message is then sent again.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+from typing import Any, TypeVar
+
+from drengine.common.canonical_json import digest
+from drengine.common.files import write_whole
+from drengine.common.system import FOLDER_MODE, try_lock
+from drengine.common.times import is_same_time
+from drengine.estate.inventory import Inventory
+from drengine.host.home import Home
+from drengine.kit.options import KitOptions
+from drengine.protect.probe.state import ProbeState
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeTarget:
+    """What the kit has said about the production HSM.
+
+    Attributes:
+        signed_id: the resource id of the HSM in the configuration, which may be a predecessor.
+        inventory: the path of a verified inventory in this machine's copy; empty if there is none.
+        read_ms: when the kit was read.
+    """
+
+    kit_id: str
+    hsm: str
+    signed_id: str
+    inventory: str
+    read_ms: int
+
+
+_Stored = TypeVar("_Stored", ProbeTarget, ProbeState)
+
+
+def target_file(home: Home, options: KitOptions) -> Path:
+    """Return the file for the target of a command line, which is known before the kit is opened."""
+    config = options.config_path and str(options.config_path.resolve())
+    name = digest([config, options.address, str(home.lab)])[:24]
+    return home.folder / "probe" / f"target-{name}.json"
+
+
+def state_file(home: Home, kit_id: str) -> Path:
+    """Return the file for the state of an estate's probes."""
+    return home.folder / "probe" / f"{kit_id[:24]}.json"
+
+
+def read_noticed_ms(home: Home, hsm: str) -> int | None:
+    """Return when a probe on this machine reported an HSM's present loss; None if none has.
+
+    If the probe has stopped running, this may be the time of an earlier loss.
+    """
+    with suppress(OSError):
+        for path in (home.folder / "probe").glob("*.json"):
+            state = load(path, ProbeState)
+            if state and state.noticed_hsm == hsm.lower():
+                return state.noticed_ms
+    return None
+
+
+def read_healthy_ms(home: Home, hsm: str, inventory: Inventory) -> int:
+    """Return when a probe on this machine last found an HSM's keys in use usable; 0 if unknown.
+
+    The creation time in its inventory distinguishes the HSM from others that have had its name.
+    """
+    created_at = (inventory.get("hsm") or {}).get("created_at", "")
+    with suppress(OSError):
+        for path in (home.folder / "probe").glob("*.json"):
+            state = load(path, ProbeState)
+            if state and state.hsm == hsm.lower() and is_same_time(state.created_at, created_at):
+                # A reading that finds a lost key is complete, too.
+                has_lost_key = any("/" in loss for loss in state.reported)
+                return 0 if has_lost_key or not state.uses else state.complete_ms or 0
+    return 0
+
+
+def load(path: Path, kind: type[_Stored]) -> _Stored | None:
+    """Return the content of a file; None if it is missing or damaged."""
+    with suppress(OSError, ValueError, TypeError):
+        document = dict(json.loads(path.read_bytes()))
+        # Another release may have written more or fewer members.
+        names = document.keys() & {member.name for member in fields(kind)}
+        members: dict[str, Any] = {
+            name: tuple(document[name]) if isinstance(document[name], list) else document[name]
+            for name in names
+        }
+        return kind(**members)
+    return None
+
+
+def save(path: Path, content: ProbeTarget | ProbeState) -> None:
+    """Replace a file atomically; raise `OSError` if that fails."""
+    path.parent.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
+    write_whole(path, json.dumps(asdict(content)).encode(), durable=False)
+
+
+@contextmanager
+def lock_if_free(path: Path) -> Iterator[bool]:
+    """Lock a state file without waiting, and yield False if another probe has locked it.
+
+    A lock that can't be created, as on a full disk, counts as held. People are still notified then.
+    """
+    with ExitStack() as stack:
+        is_held = True
+        with suppress(OSError):
+            path.parent.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
+            is_held = try_lock(stack.enter_context(path.with_suffix(".lock").open("ab")).fileno())
+        yield is_held

@@ -1,0 +1,313 @@
+"""Read whether an HSM serves the key versions that its consumers use now. Nothing is changed.
+
+The last known versions are read first. Then some consumers are asked for their present key: those
+whose turn it is, and those whose version is unusable. No request depends on the HSM's other keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from drengine.actions.lookup.replacement import read_replacement
+from drengine.azure.ports import Cloud
+from drengine.common.shell import command
+from drengine.common.times import instant_ms, is_same_time, utc_seconds
+from drengine.estate.azure_resources import HsmResource, HsmTrace
+from drengine.estate.consumers.key_users import principal_gaps_of
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.consumers.named_servers import list_server_keys
+from drengine.estate.differences.inventory_losses import version_id
+from drengine.estate.differences.keys import compare_keys, why_unusable
+from drengine.estate.inventory import Inventory
+from drengine.protect.probe.consumer_keys import WatchedConsumer, ask_consumers, list_watched
+from drengine.protect.probe.state import ProbeReading, ProbeState
+from drengine.recover.planner.key_coverage import KeyInUse
+from drengine.recover.planner.needed_keys import (
+    Fate,
+    KeyReading,
+    Need,
+    NeededKey,
+    UnusableKey,
+    find_lost_keys,
+    list_lost_earlier,
+)
+from drengine.recover.planner.read_keys import read_needed_keys, try_read
+from drengine.runbook.types.findings import format_names
+
+_STEP_SECONDS: Final = 8.0
+"""How long the consumers may take together, and the keys. One that hangs must not hide a loss."""
+
+
+async def read_hsm(
+    cloud: Cloud, name: str, inventory: Inventory, now_ms: int, before: ProbeState
+) -> ProbeReading:
+    """Read an HSM, the key versions of its recorded consumers, and some of these consumers.
+
+    Parameters:
+        inventory: the HSM's newest one, or else its predecessor's; empty if there is none.
+
+    Raises:
+        NotAuthorized: the sign-in has failed.
+    """
+    servers = tuple(server["instance"] for server in inventory.get("sql_servers") or ())
+    reading = ProbeReading(name, now_ms, may_have_sql=_may_have_sql(inventory), sql_servers=servers)
+    trace = await cloud.hsms.trace(name, "", "")
+    if trace.why_unknown:
+        return replace(reading, failures=(f"whether {name} exists, because {trace.why_unknown}",))
+    hsm = trace.live
+    if hsm is None or hsm.provisioning_state.lower() == "deleting":
+        deleted_ms = instant_ms(trace.deleted.deletion_date) if trace.deleted else None
+        loss = _describe_deletion(name, trace, deleted_ms)
+        return replace(reading, hsm_loss=loss, is_deleted=True, deleted_ms=deleted_ms)
+    if not inventory:
+        failure = f"an inventory of {name}. To take one: {command('drengine check')}"
+        return replace(reading, failures=(failure,))
+
+    reader = _KeyReader(cloud, hsm, inventory, before, now_ms)
+    await reader.read()
+    present = [version for versions in reader.keys.versions.values() for version in versions]
+    if compare_keys(inventory.get("keys") or (), present).common:
+        reading = replace(reading, created_at=hsm.created_at)
+    elif not is_same_time(before.created_at, hsm.created_at):
+        reads_keys = bool(present) or not reader.failures
+        replacement = await read_replacement(
+            cloud, trace, inventory, with_rebuilds=True, reads_keys=reads_keys
+        )
+        if replacement:
+            return replace(reading, hsm_loss=replacement.describe())
+    return reader.add_results(reading)
+
+
+def _may_have_sql(inventory: Inventory) -> bool:
+    """Return False if the inventory shows that no Azure SQL database uses the HSM."""
+    has_failed_reads = len(inventory.get("gaps") or ()) > len(principal_gaps_of(inventory))
+    if not inventory or has_failed_reads or inventory.get("instances"):
+        return True
+    return any(entry["type"].startswith(SQL_SERVER) for entry in inventory.get("consumers") or ())
+
+
+def _describe_deletion(name: str, trace: HsmTrace, deleted_ms: int | None) -> str:
+    if trace.live:
+        return f"{name} was being deleted"
+    if trace.deleted is None:
+        return f"{name} no longer existed, not even as a soft-deleted HSM"
+    if deleted_ms:
+        return f"{name} was soft-deleted at {utc_seconds(deleted_ms)}"
+    return f"{name} was in the soft-deleted state"
+
+
+class _KeyReader:
+    """Reads which versions of a live HSM's keys are in use, and whether they are usable.
+
+    Attributes:
+        keys: the versions that were read.
+        failures: why the HSM or some keys could not be read.
+    """
+
+    def __init__(
+        self, cloud: Cloud, hsm: HsmResource, inventory: Inventory, before: ProbeState, now_ms: int
+    ) -> None:
+        self._cloud = cloud
+        self._hsm = hsm
+        self._turn = before.turn
+        self._watched = list_watched(inventory, before.answers)
+        recorded_hsm = str((inventory.get("hsm") or {}).get("name") or "").lower()
+        self._predecessor = "" if recorded_hsm == hsm.name.lower() else recorded_hsm
+        self._listed = [] if self._predecessor else _list_server_uses(inventory)
+        self._recorded_versions: dict[str, set[str]] = {}
+        for key, number in map(version_id, inventory.get("keys") or ()):
+            self._recorded_versions.setdefault(key, set()).add(number)
+        self.keys = KeyReading(read_ms=now_ms)
+        self.failures: list[str] = []
+
+    async def read(self) -> None:
+        """Read the last known versions, ask the consumers, and read the versions that are new."""
+        known = self._list_uses()
+        await self._read_keys(known)
+        await ask_consumers(self._cloud, self._watched, self._is_urgent, self._turn, _STEP_SECONDS)
+        uses = self._list_uses()
+        # Also if the key was read above: the version may have been created a moment ago.
+        await self._read_keys([*set(uses).difference(known)])
+        if not (known or uses):
+            await try_read(self._cloud.hsm(self._hsm.uri).ask(), None, self.failures, _STEP_SECONDS)
+
+    def add_results(self, reading: ProbeReading) -> ProbeReading:
+        """Return a reading with what `read` has found."""
+        uses = self._list_uses()
+        users = self._list_users()
+        doubtful = [user for user in users if self._is_doubtful(user)]
+        excused = {user.use for user in doubtful}
+        lost_keys = self._describe_losses([use for use in uses if use not in excused])
+        doubtful = [user for user in doubtful if _name_version(user.use) not in lost_keys]
+        undecided = {_name_version(user.use) for user in doubtful}
+
+        unread = [_describe_doubt(user) for user in doubtful]
+        for user in self._watched:
+            # A missing role would make every result unknown, and so would the instances that a
+            # recovery has left behind in a lost region.
+            may_matter = user.error and user.error.transient and user.is_on(self._hsm.name)
+            if user.error and (may_matter or not uses) and user not in doubtful:
+                unread.append(f"the key of {user.use.user} ({user.error.message})")
+        known_hsms = ("", self._hsm.name.lower(), self._predecessor)
+        moved = [
+            f"{user.use.user} ({user.hsm})"
+            for user in self._watched
+            if user.uri != user.recorded_uri and user.hsm not in known_hsms
+        ]
+        if moved and not uses:
+            unread.append("the HSM that the consumers use now, because no switch to it is finished")
+        assumed = [user.use.user for user in users if user.error or not user.can_be_asked]
+        assumed += [use.user for use in self._listed if not use.version]
+        return replace(
+            reading,
+            lost_keys=lost_keys,
+            # Those that weren't asked this time count, or each turn would be news.
+            lost_users={
+                name: sorted({use.user for use in uses if _name_version(use) == name})
+                for name in lost_keys
+            },
+            read_keys=tuple(sorted(self.keys.versions)),
+            undecided_keys=tuple(sorted(undecided)),
+            failures=tuple(self.failures),
+            unread_consumers=tuple(unread),
+            assumed=tuple(dict.fromkeys(assumed)),
+            predecessor=self._predecessor,
+            left_behind=tuple(
+                user.use.user for user in self._watched if user.is_on(self._predecessor)
+            ),
+            moved=tuple(moved),
+            uses=len(uses),
+            answers={
+                user.answer_id: user.answered_uri
+                for user in self._watched
+                if user.answered_uri is not None
+                if user.answered_uri != user.recorded_uri or self._predecessor
+            },
+        )
+
+    def _list_users(self) -> list[WatchedConsumer]:
+        return [user for user in self._watched if user.is_on(self._hsm.name) and user.use.key]
+
+    def _list_uses(self) -> list[KeyInUse]:
+        return [*(user.use for user in self._list_users()), *self._listed]
+
+    async def _read_keys(self, uses: Sequence[KeyInUse]) -> None:
+        needed = [NeededKey(use, Need.IN_USE) for use in uses]
+        read = await read_needed_keys(
+            self._cloud, self._hsm, needed, self.keys.read_ms, self.failures, _STEP_SECONDS
+        )
+        outdated = {use.key for use in uses}
+        versions = {key: old for key, old in self.keys.versions.items() if key not in outdated}
+        self.keys = replace(
+            self.keys,
+            versions={**versions, **read.versions},
+            purge_dates={**self.keys.purge_dates, **read.purge_dates},
+        )
+
+    def _describe_losses(self, uses: Sequence[KeyInUse]) -> dict[str, str]:
+        """Return `KEY/VERSION` -> what has happened to it, for each unusable version."""
+        needed_by_version: dict[str, list[NeededKey]] = {}
+        for use in filter(self._is_dead, uses):
+            need = NeededKey(self._with_version(use), Need.IN_USE)
+            needed_by_version.setdefault(_name_version(use), []).append(need)
+        return {
+            name: _describe_key(key, self.keys)
+            for name, needed in sorted(needed_by_version.items())
+            for key in find_lost_keys(replace(self.keys, needed=needed), {})
+        }
+
+    def _with_version(self, use: KeyInUse) -> KeyInUse:
+        """Give a use without a version one that is lost, if all that it could be using are."""
+        versions = self.keys.versions.get(use.key, ())
+        if use.version or not versions:
+            return use
+        if not self._has_usable_version(use.key):
+            return replace(use, version=versions[-1].version.lower())
+        recorded = self._recorded_versions.get(use.key)
+        if recorded and recorded.isdisjoint(version.version.lower() for version in versions):
+            return replace(use, version=min(recorded))  # another key has taken the name
+        return use
+
+    def _has_usable_version(self, key: str) -> bool:
+        versions = self.keys.versions.get(key, ())
+        return any(not why_unusable(version, self.keys.read_ms) for version in versions)
+
+    def _is_dead(self, use: KeyInUse) -> bool:
+        """Return whether a key was read, and doesn't serve a use's version."""
+        if use.key not in self.keys.versions:
+            return False
+        number = self._with_version(use).version
+        return all(
+            why_unusable(version, self.keys.read_ms)
+            for version in self.keys.versions[use.key]
+            if number in ("", version.version.lower())
+        )
+
+    def _is_urgent(self, user: WatchedConsumer) -> bool:
+        """Return whether a consumer must be asked although it isn't its turn."""
+        if user.is_on(self._predecessor):
+            return user.answered_uri is None
+        use = user.use
+        if not (user.is_on(self._hsm.name) and self._is_dead(use)):
+            return False
+        # One consumer on the version proves the loss. A recovery needs Azure's limits for itself.
+        return not any(other.is_confirmed and other.uri == user.uri for other in self._watched)
+
+    def _is_doubtful(self, user: WatchedConsumer) -> bool:
+        """Return whether a consumer's last known version is unusable, but may have been rotated.
+
+        That also applies to a SQL server that reports no version, if only some are usable.
+        """
+        use = user.use
+        if user.is_server and not use.version and not self._is_dead(use):
+            versions = self.keys.versions.get(use.key, ())
+            return any(why_unusable(version, self.keys.read_ms) for version in versions)
+        if user.is_confirmed or not self._is_dead(use) or not self._has_usable_version(use.key):
+            return False
+        # No rotation removes a version, so one that is absent is a loss.
+        return any(
+            version.version.lower() == use.version for version in self.keys.versions[use.key]
+        )
+
+
+def _list_server_uses(inventory: Inventory) -> list[KeyInUse]:
+    """Return the versions that are listed for SQL Servers on machines, which follow no rotation."""
+    # A version that never existed is left to the daily check.
+    known = set(map(version_id, (*inventory.get("keys", ()), *list_lost_earlier(inventory))))
+    return [
+        KeyInUse(server, name, version if (name, version) in known else "")
+        for server, name, version in list_server_keys(inventory.get("sql_servers") or ())
+    ]
+
+
+def _name_version(use: KeyInUse) -> str:
+    return f"{use.key}/{use.version or 'latest'}"
+
+
+def _describe_doubt(user: WatchedConsumer) -> str:
+    use = user.use
+    if not use.version:
+        return f"which version of {use.key} {use.user} uses; some versions are unusable"
+    doubt = f"whether {use.user} still uses {use.key}/{use.version[:8]}, which is unusable"
+    if user.error:
+        return f"{doubt} ({user.error.message})"
+    return f"{doubt}. To find out: {command('drengine check')}"
+
+
+def _describe_key(key: UnusableKey, keys: KeyReading) -> str:
+    users = sorted({use.user for use in key.in_use})
+    needed_by = f"It is needed by {format_names(users)}"
+    if key.fate is Fate.VERSION_GONE:
+        return f"the key {key.name} lacked the version {key.versions[0][:8]}. {needed_by}"
+    if key.fate is not Fate.UNUSABLE:
+        if key.versions:
+            needed_by = f"Its version {key.versions[0][:8]} is needed by {format_names(users)}"
+        return f"the key {key.name} was deleted. {needed_by}"
+    problems = [
+        f"version {version.version[:8]} {why_unusable(version, keys.read_ms)}"
+        for version in keys.versions[key.name]
+        if version.version.lower() in key.versions
+    ]
+    return f"the key {key.name} was unusable: {', '.join(problems)}. {needed_by}"

@@ -1,0 +1,203 @@
+"""Run one probe: read Azure, compare with the earlier probes, and notify people of a change."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from drengine.actions.lookup.inventory import parse_inventory
+from drengine.azure.blocking_calls import restoring_stdout, run_in_loop
+from drengine.azure.cloud import AzureCloud
+from drengine.azure.rate_limits import pace
+from drengine.common.errors import InputError
+from drengine.common.times import MINUTE_MS
+from drengine.estate.inventory import Inventory
+from drengine.estate.session_knowledge import know_estate
+from drengine.host.azure_session import open_azure_session
+from drengine.host.estate_tenant import follow_hsm
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import require_kit
+from drengine.kit.options import KitOptions
+from drengine.protect.probe.files import (
+    ProbeTarget,
+    load,
+    lock_if_free,
+    save,
+    state_file,
+    target_file,
+)
+from drengine.protect.probe.read import read_hsm
+from drengine.protect.probe.state import ProbeReading, ProbeResult, ProbeState, judge_reading
+from drengine.recover.planner.read_keys import try_read
+
+_KIT_EVERY_MS: Final = 10 * MINUTE_MS
+"""While all is well and unchanged, the kit is read only this often."""
+
+_AZURE_SECONDS: Final = 30.0
+
+
+def run_probe(home: Home, options: KitOptions, sign_in: SignIn, reporter: Reporter) -> ProbeResult:
+    """Probe the production HSM, and send the message that is due, if any.
+
+    Azure is read first, for the HSM that the last probe knew. Any result other than "usable, as
+    before" makes the probe read the kit, because another HSM may be in production by now.
+
+    Raises:
+        DrError: neither the kit nor a copy of it can be opened.
+    """
+    options = require_kit(home, options, reporter)
+    probe = _Probe(home, sign_in, reporter)
+    file = target_file(home, options)
+    known = load(file, ProbeTarget)
+    attempt = probe.read(known) if known else None
+    if attempt and attempt.is_enough:
+        result = judge_reading(attempt.before, attempt.reading)
+        probe.record(attempt, result.state)
+        return result
+
+    from drengine.protect.probe import with_kit  # noqa: PLC0415 - would double a routine probe's cost
+    from drengine.protect.schedule.notify import send_queued  # noqa: PLC0415 - as above
+
+    with with_kit.open_briefly(home, options, sign_in, reporter) as kit:
+        target = with_kit.find_target(kit)
+        probe.save(file, target)
+        if attempt is None or not attempt.is_of(target):
+            attempt = probe.read(target)
+        result = judge_reading(attempt.before, attempt.reading)
+        was_unsent = attempt.before.may_have_unsent and with_kit.has_unsent(home)
+        state = replace(result.state, may_have_unsent=was_unsent or result.is_news)
+
+        def queue(key: str) -> bool:
+            return not result.is_news or with_kit.queue_result(kit, result, key)
+
+        if not kit.config.notify:
+            reporter.warning(
+                "⚠ Nobody is notified, because the signed configuration has no address. Add"
+                " 'notify' to drengine.yaml, and sign it with 'drengine init'. For examples:"
+                " drengine explain notifications"
+            )
+        probe.record(attempt, state, queue)
+        if state.may_have_unsent:
+            send_queued(kit)
+            with_kit.warn_of_unsent(home, reporter)
+    return result
+
+
+@dataclass(frozen=True, slots=True)
+class _Attempt:
+    """One reading of Azure.
+
+    Attributes:
+        before: the state when the reading began.
+        has_inventory: whether the target's inventory could be read.
+    """
+
+    target: ProbeTarget
+    before: ProbeState
+    reading: ProbeReading
+    has_inventory: bool
+
+    @property
+    def is_enough(self) -> bool:
+        """Whether the probe can end without the kit."""
+        is_recent = 0 <= self.reading.at_ms - self.target.read_ms < _KIT_EVERY_MS
+        return is_recent and self.before.is_routine(self.reading)
+
+    def is_of(self, target: ProbeTarget) -> bool:
+        """Return whether reading `target` would only repeat this attempt."""
+        is_same = replace(target, read_ms=0) == replace(self.target, read_ms=0)
+        return is_same and self.has_inventory == bool(target.inventory)
+
+
+@dataclass(frozen=True, slots=True)
+class _Probe:
+    """Reads Azure, and keeps the state between probes."""
+
+    home: Home
+    sign_in: SignIn
+    reporter: Reporter
+
+    def read(self, target: ProbeTarget) -> _Attempt:
+        """Read Azure for a limited time. Any failure, also of the sign-in, is an unknown result."""
+        before = self._load_state(target)
+        inventory = _load_inventory(target.inventory)
+        now_ms = self.home.clock().now_ms()
+        sign_in = follow_hsm(self.sign_in, target.signed_id, self.reporter)
+        read = _read_azure(self.home, sign_in, target, inventory, now_ms, before)
+        failures: list[str] = []
+        with restoring_stdout():
+            reading = run_in_loop(try_read(read, None, failures, _AZURE_SECONDS))
+        if reading is None:
+            reading = ProbeReading(target.hsm, now_ms, failures=(f"{target.hsm} ({failures[0]})",))
+        return _Attempt(target, before, reading, bool(inventory))
+
+    def record(
+        self, attempt: _Attempt, state: ProbeState, queue: Callable[[str], bool] = lambda _: True
+    ) -> None:
+        """Queue the message and store the state, unless another probe has finished meanwhile.
+
+        That probe's reading may be the newer one, and the next probe sees what this one has seen.
+
+        Parameters:
+            queue: takes the message's key, and returns False if the next probe must try again. The
+                key stays the same until the state is stored, so a probe that is killed in between
+                causes no second message.
+        """
+        path = state_file(self.home, attempt.target.kit_id)
+        with lock_if_free(path) as is_held:
+            if not is_held or self._load_state(attempt.target) != attempt.before:
+                return
+            if queue(attempt.before.token or _new_token()):
+                self.save(path, replace(state, token=_new_token()))
+
+    def save(self, path: Path, content: ProbeTarget | ProbeState) -> None:
+        """Store a file for the next probe. A failure is only a warning."""
+        try:
+            save(path, content)
+        except OSError as error:
+            self.reporter.warning(
+                f"⚠ {path} can't be written: {error.strerror}. Until it can, probes may repeat"
+                " their message, and don't count unknown results."
+            )
+
+    def _load_state(self, target: ProbeTarget) -> ProbeState:
+        return load(state_file(self.home, target.kit_id), ProbeState) or ProbeState()
+
+
+async def _read_azure(
+    home: Home,
+    sign_in: SignIn,
+    target: ProbeTarget,
+    inventory: Inventory,
+    now_ms: int,
+    before: ProbeState,
+) -> ProbeReading:
+    """Sign in, and call `read_hsm`. `connect.signed_in` would load the engine and all actions."""
+    if home.lab is not None:
+        pace().follow(home.clock())
+    session = await open_azure_session(home, sign_in)
+    session.transport.allow_only_reads()
+    estate = know_estate(
+        {}, inventory, subscription=session.subscription, signed_ids=[target.signed_id]
+    )
+    async with AzureCloud(session) as cloud:
+        cloud.know(estate)
+        cloud.look_for([target.hsm], [hsm.id for hsm in estate.hsms], standbys_of=None)
+        return await read_hsm(cloud, target.hsm, inventory, now_ms, before)
+
+
+def _load_inventory(path: str) -> Inventory:
+    """Return the inventory in a file; empty if there is none, or it was removed or damaged."""
+    try:
+        return parse_inventory(Path(path).read_bytes(), path) if path else {}
+    except (OSError, InputError):
+        return {}
+
+
+def _new_token() -> str:
+    return os.urandom(16).hex()

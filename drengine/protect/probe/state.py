@@ -1,0 +1,435 @@
+"""Decide which message a probe's result needs, given what earlier probes have reported. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Final
+
+from drengine.common.shell import command
+from drengine.common.times import HOUR_MS, MINUTE_MS, utc_seconds
+from drengine.estate.consumers.auto_heal import earliest_deadline_ms
+from drengine.estate.consumers.named_servers import warn_against_restart
+from drengine.runbook.types.findings import format_count, format_names
+
+UNKNOWN_IN_A_ROW: Final = 3
+"""After so many unknown results, people are notified, because a lost region looks like that."""
+
+_RECOVERY_MS: Final = HOUR_MS
+"""For so long after an HSM was last seen lost, its recovery explains why it can't be read."""
+
+_MOST_LINES: Final = 5
+"""How many losses a message lists, and how many failed reads."""
+
+
+class KeyStatus(StrEnum):
+    """Whether the HSM serves the key versions in use."""
+
+    USABLE = "usable"
+    UNUSABLE = "unusable"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeReading:
+    """What one probe has found. Each text is a clause without a final period.
+
+    Attributes:
+        at_ms: when the reading began.
+        hsm_loss: what has happened to the HSM itself, if it is lost.
+        is_deleted: whether that loss is a deletion.
+        deleted_ms: when the HSM was deleted, if Azure shows that.
+        lost_keys: each unusable version in use, as `KEY/VERSION` -> what has happened to it.
+        lost_users: each of these -> the consumers whose last known version it is.
+        read_keys: the names of the keys that were read.
+        undecided_keys: each unusable `KEY/VERSION` that an unread consumer may still use.
+        failures: why the HSM or some of its keys could not be read.
+        unread_consumers: why the present key of some consumers is unknown.
+        assumed: the consumers that can't be asked for their key, so the last known one counts.
+        predecessor: the earlier production HSM, if the inventory is that HSM's.
+        left_behind: the consumers whose last known key is in the predecessor.
+        moved: the consumers that have moved to yet another HSM, each with its name.
+        uses: how many consumers use a key of the HSM.
+        created_at: the HSM's creation time, if it has a key version of the inventory.
+        may_have_sql: false if no Azure SQL database uses the HSM.
+        sql_servers: the names of the SQL Servers on machines.
+        answers: the consumers' responses that later probes need; None if none was asked.
+    """
+
+    hsm: str
+    at_ms: int
+    hsm_loss: str = ""
+    is_deleted: bool = False
+    deleted_ms: int | None = None
+    lost_keys: dict[str, str] = field(default_factory=dict)
+    lost_users: dict[str, list[str]] = field(default_factory=dict)
+    read_keys: tuple[str, ...] = ()
+    undecided_keys: tuple[str, ...] = ()
+    failures: tuple[str, ...] = ()
+    unread_consumers: tuple[str, ...] = ()
+    assumed: tuple[str, ...] = ()
+    predecessor: str = ""
+    left_behind: tuple[str, ...] = ()
+    moved: tuple[str, ...] = ()
+    uses: int = 0
+    created_at: str = ""
+    may_have_sql: bool = True
+    sql_servers: tuple[str, ...] = ()
+    answers: dict[str, str] | None = None
+
+    @property
+    def status(self) -> KeyStatus:
+        """A known loss counts even if other reads have failed."""
+        if self.losses:
+            return KeyStatus.UNUSABLE
+        return KeyStatus.UNKNOWN if self.failures or self.unread_consumers else KeyStatus.USABLE
+
+    @property
+    def losses(self) -> dict[str, str]:
+        """What is lost, as `HSM` or `HSM/KEY/VERSION` in lower case -> what has happened to it."""
+        hsm = self.hsm.lower()
+        if self.hsm_loss:
+            return {hsm: self.hsm_loss}
+        return {f"{hsm}/{key}": text for key, text in self.lost_keys.items()}
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether each key in use is known to be either usable or lost."""
+        return not (self.hsm_loss or self.failures or self.undecided_keys)
+
+    def shows_end_of(self, loss: str) -> bool:
+        """Return whether one of an earlier reading's `losses` has ended."""
+        if self.hsm_loss or loss in self.losses:
+            return False
+        _, _, version = loss.partition("/")
+        key, _, _ = version.partition("/")
+        # A state of 0.4.0 names only the key.
+        if any(version in (name, name.partition("/")[0]) for name in self.undecided_keys):
+            return False
+        if not self.failures:
+            return True
+        return key in self.read_keys if key else bool(self.read_keys)
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeState:
+    """What the earlier probes of an estate have found and reported.
+
+    Attributes:
+        token: is new after each probe. It identifies the next probe's message.
+        reported: the `ProbeReading.losses` that were reported, and aren't known to have ended;
+            the newest first, so that a shortened message has them.
+        lost_ms: the earliest time at which the oldest of these may have begun; None if unknown.
+        starts_ms: that time for each of them. A state of 0.4.0 has only `lost_ms`.
+        users: the consumers of each lost version. A state of 0.4.0 has none.
+        noticed_hsm, noticed_ms: the HSM of the first report of these or of an outage, and when it
+            was made; empty and None once the keys are usable.
+        seen_lost_ms, deleted_ms: when the HSM itself was last seen lost, and its last deletion.
+        unknown_count: how many results in a row were unknown.
+        outage_count: how many of the last ones were so because the HSM or its keys were unread.
+        is_unknown_reported: whether the last message said that the state is unknown.
+        is_outage_reported: whether it did because of the HSM, which hasn't been read since.
+        hsm: the HSM that the last probe read, in lower case.
+        complete_ms: when its last complete reading began; None if there was none.
+        uses, created_at, answers: as in the last reading that showed them.
+        turn: the number of probes, which decides which consumers the next one asks.
+        may_have_unsent: whether a probe's message may still be in the outbox.
+    """
+
+    token: str = ""
+    reported: tuple[str, ...] = ()
+    lost_ms: int | None = None
+    starts_ms: dict[str, int | None] = field(default_factory=dict)
+    users: dict[str, list[str]] = field(default_factory=dict)
+    noticed_hsm: str = ""
+    noticed_ms: int | None = None
+    seen_lost_ms: int = 0
+    deleted_ms: int | None = None
+    unknown_count: int = 0
+    outage_count: int = 0
+    is_unknown_reported: bool = False
+    is_outage_reported: bool = False
+    hsm: str = ""
+    complete_ms: int | None = None
+    uses: int = 0
+    created_at: str = ""
+    answers: dict[str, str] = field(default_factory=dict)
+    turn: int = 0
+    may_have_unsent: bool = False
+
+    def is_routine(self, reading: ProbeReading) -> bool:
+        """Return whether all is well and unchanged, so that there is nothing to send."""
+        has_news = self.reported or self.is_unknown_reported or self.may_have_unsent
+        # Without consumers, another HSM is probably about to be in production.
+        return reading.status is KeyStatus.USABLE and 0 < reading.uses == self.uses and not has_news
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeResult:
+    """A reading, judged against the earlier ones.
+
+    Attributes:
+        state: what the next probe starts from.
+        is_news: whether it needs a message.
+        is_back: whether that message says that the reported losses or outage have ended.
+        new_users: the further consumers of versions that were already reported.
+    """
+
+    reading: ProbeReading
+    state: ProbeState
+    is_news: bool
+    is_back: bool = False
+    new_users: tuple[str, ...] = ()
+
+    @property
+    def deadline_ms(self) -> int | None:
+        """The earliest possible end of an auto-heal window; None without a dated loss or SQL.
+
+        Of several losses, it is the next deadline that can still be met, if there is one.
+        """
+        if self.reading.status is not KeyStatus.UNUSABLE or not self.reading.may_have_sql:
+            return None
+        starts_ms = (start_ms for start_ms in self.state.starts_ms.values() if start_ms is not None)
+        deadlines_ms = [earliest_deadline_ms(start_ms) for start_ms in starts_ms]
+        ahead_ms = [at_ms for at_ms in deadlines_ms if at_ms > self.reading.at_ms]
+        return min(ahead_ms or deadlines_ms, default=None)
+
+    @property
+    def headline(self) -> str:
+        """The result in a few words."""
+        reading = self.reading
+        if reading.status is KeyStatus.UNUSABLE:
+            return "The HSM was deleted" if reading.is_deleted else "Keys in use are unusable"
+        if reading.failures:
+            return "Can't tell whether the keys are usable"
+        if reading.unread_consumers:
+            if self.is_back:
+                return "Keys are usable again, but not all consumers could be read"
+            return "Can't tell whether all consumers have a usable key"
+        if reading.predecessor:
+            others = f", but consumers may still use {reading.predecessor}"
+            return f"This HSM's keys are usable{others if reading.left_behind else ''}"
+        if not reading.uses:
+            return "The HSM responds, and no recorded consumer uses its keys"
+        return "The keys in use are usable again" if self.is_news else "The keys in use are usable"
+
+    def details(self) -> list[str]:
+        """Return sentences on what was found, and what to do."""
+        reading = self.reading
+        when = "" if reading.deleted_ms else f"At {utc_seconds(reading.at_ms)}, "
+        texts = reading.losses
+        losses = [f"{when}{texts[loss]}." for loss in self.state.reported if loss in texts]
+        failures = (*reading.failures, *reading.unread_consumers)
+        lines = _shorten(losses, "more unusable key version")
+        if self.new_users:
+            lines.append(f"Now also affected: {format_names(self.new_users)}.")
+        lines += _shorten([f"Not read: {why.rstrip('.')}." for why in failures], "more failed read")
+        if reading.left_behind:
+            lines.append(
+                f"The last known key of {format_names(reading.left_behind)} is in the previous HSM"
+                f" {reading.predecessor}, which isn't probed."
+            )
+        elif reading.predecessor and self.is_back:
+            lines.append(f"The previous HSM {reading.predecessor} isn't probed.")
+        if reading.moved:
+            lines.append(
+                f"Not probed, because they use another HSM: {format_names(reading.moved)}."
+            )
+        if reading.status is KeyStatus.UNUSABLE:
+            lines += self._advise_on_loss()
+        elif self.is_back:
+            lines.append(
+                f"At {utc_seconds(reading.at_ms)}, {reading.hsm} responded, and none of its keys"
+                " was found to be lost. That doesn't show that the consumers work again. To find"
+                f" out: {command('drengine recover')}"
+            )
+        elif reading.failures and self.state.unknown_count >= UNKNOWN_IN_A_ROW:
+            lines += self._advise_on_outage()
+        return lines
+
+    def _advise_on_loss(self) -> list[str]:
+        lines = []
+        if self.reading.may_have_sql:
+            lines += self._describe_deadlines()
+            lines.append(
+                "Until the key is back, don't fail over, restart or scale an instance that uses it."
+                " That discards its cached key."
+            )
+        if self.reading.sql_servers:
+            lines.append(f"{warn_against_restart(self.reading.sql_servers)}.")
+        return [*lines, f"To see the recovery options: {command('drengine recover')}"]
+
+    def _describe_deadlines(self) -> list[str]:
+        """Return the deadline; if the losses began at different times, that of each."""
+        names_by_start: dict[int | None, list[str]] = {}
+        for loss, start_ms in self.state.starts_ms.items():
+            names_by_start.setdefault(start_ms, []).append(loss.split("/", 1)[-1])
+        if len(names_by_start) == 1:
+            return [self._describe_deadline(self.state.lost_ms)]
+        lines = [
+            f"For {format_names(names)}: {self._describe_deadline(start_ms)}"
+            for start_ms, names in names_by_start.items()
+        ]
+        return _shorten(lines, "more deadline")
+
+    def _describe_deadline(self, start_ms: int | None) -> str:
+        if start_ms is None:
+            return (
+                "No earlier probe shows when this began, so the auto-heal deadline of SQL databases"
+                " may have passed."
+            )
+        deadline_ms = earliest_deadline_ms(start_ms)
+        deadline = utc_seconds(deadline_ms)
+        if deadline_ms <= self.reading.at_ms:
+            return (
+                f"The earliest possible auto-heal deadline was {deadline}, so SQL databases may not"
+                " come back online automatically."
+            )
+        left = format_count((deadline_ms - self.reading.at_ms) // MINUTE_MS, "minute")
+        return (
+            f"The earliest possible auto-heal deadline is {deadline}, {left} after this probe. If"
+            " the keys are back by then, SQL databases should come back online automatically."
+        )
+
+    def _advise_on_outage(self) -> list[str]:
+        state = self.state
+        causes = (
+            f"{state.unknown_count} probes in a row had no result. The cause may be a lost region,"
+            " or the network, sign-in or roles of the machine that runs the probe."
+        )
+        lines = [causes]
+        if state.complete_ms is not None and not state.reported:
+            lines.append(f"The keys were last found usable at {utc_seconds(state.complete_ms)}.")
+            if self.reading.may_have_sql:
+                deadline = utc_seconds(earliest_deadline_ms(state.complete_ms))
+                lines.append(
+                    f"If they are lost, the earliest possible auto-heal deadline is {deadline}."
+                )
+        return [*lines, f"To find out, run this on another machine: {command('drengine recover')}"]
+
+
+def _shorten(lines: list[str], noun: str) -> list[str]:
+    if len(lines) <= _MOST_LINES:
+        return lines
+    return [*lines[:_MOST_LINES], f"Not listed: {format_count(len(lines) - _MOST_LINES, noun)}."]
+
+
+def judge_reading(before: ProbeState, reading: ProbeReading) -> ProbeResult:
+    """Return whether a reading is news, and the state after it.
+
+    Each loss is reported once, also if it happens while another one lasts. It ends as soon as its
+    HSM or key version is read as usable, whatever else could not be read.
+    """
+    before = _with_losses(before, _list_reported(before, reading))
+    if before.hsm not in ("", reading.hsm.lower()):
+        before = replace(before, complete_ms=None)
+    # The recovered HSM may already have an inventory of its own, without those left behind.
+    lost_hsms = {loss.partition("/")[0] for loss in before.reported} | {before.noticed_hsm}
+    predecessor = min(lost_hsms - {reading.hsm.lower(), ""}, default="")
+    reading = replace(reading, predecessor=reading.predecessor or predecessor)
+    lasting = {
+        loss: start_ms
+        for loss, start_ms in before.starts_ms.items()
+        if not reading.shows_end_of(loss)
+    }
+    after = replace(
+        _with_losses(before, lasting),
+        is_outage_reported=before.is_outage_reported and bool(reading.failures),
+        complete_ms=reading.at_ms if reading.is_complete else before.complete_ms,
+        created_at=reading.created_at or before.created_at,
+        answers=before.answers if reading.answers is None else reading.answers,
+        turn=before.turn + 1,
+        hsm=reading.hsm.lower(),
+        seen_lost_ms=reading.at_ms if reading.hsm_loss else before.seen_lost_ms,
+        deleted_ms=reading.deleted_ms or before.deleted_ms,
+    )
+    if reading.status is KeyStatus.UNKNOWN:
+        return _judge_unknown(before, after, reading)
+    after = replace(after, unknown_count=0, outage_count=0)
+    if reading.status is KeyStatus.UNUSABLE:
+        return _judge_loss(before, after, reading)
+    is_back = bool(before.reported) or before.is_unknown_reported
+    after = replace(
+        _without_loss(after), is_unknown_reported=False, uses=reading.uses, may_have_unsent=False
+    )
+    return ProbeResult(reading, after, is_news=is_back, is_back=is_back)
+
+
+def _list_reported(state: ProbeState, reading: ProbeReading) -> dict[str, int | None]:
+    """Return each reported loss with its earliest possible start.
+
+    0.4.0 stored `HSM/KEY`, which counts for the versions of that key that are lost now.
+    """
+    starts_ms: dict[str, int | None] = {}
+    for loss in state.reported:
+        versions = [lost for lost in reading.losses if "/" in loss and lost.startswith(f"{loss}/")]
+        starts_ms |= dict.fromkeys(versions or [loss], state.starts_ms.get(loss, state.lost_ms))
+    return starts_ms
+
+
+def _with_losses(state: ProbeState, starts_ms: dict[str, int | None]) -> ProbeState:
+    # An unknown start may be the earliest.
+    lost_ms = min(starts_ms.values(), key=lambda start_ms: start_ms or 0, default=None)
+    users = {loss: names for loss, names in state.users.items() if loss in starts_ms}
+    return replace(
+        state, reported=tuple(starts_ms), starts_ms=starts_ms, lost_ms=lost_ms, users=users
+    )
+
+
+def _judge_loss(before: ProbeState, after: ProbeState, reading: ProbeReading) -> ProbeResult:
+    is_deleted_again = before.deleted_ms not in (None, after.deleted_ms)
+    new_losses = [loss for loss in reading.losses if loss not in before.reported]
+    users = {f"{after.hsm}/{version}": names for version, names in reading.lost_users.items()}
+    # These keep the version's deadline: a consumer may have used it long before a probe knew that.
+    new_users = {
+        name
+        for loss, names in users.items()
+        for name in names
+        if name not in before.users.get(loss, names)
+    }
+    after = replace(after, users={**after.users, **users})
+    is_news = is_deleted_again or bool(new_losses or new_users)
+    if is_news:
+        after = replace(after, is_unknown_reported=False, is_outage_reported=False)
+        if not before.is_outage_reported:  # otherwise people were already notified then
+            after = _as_noticed(after, reading)
+    new_starts_ms = dict.fromkeys(new_losses, _find_start_ms(before, reading))
+    after = _with_losses(after, {**new_starts_ms, **after.starts_ms})
+    return ProbeResult(reading, after, is_news, new_users=tuple(sorted(new_users)))
+
+
+def _find_start_ms(before: ProbeState, reading: ProbeReading) -> int | None:
+    """Return the earliest time at which a new loss may have begun; None if that is unknown."""
+    start_ms = reading.deleted_ms or before.complete_ms
+    if before.is_outage_reported:  # the keys may have been lost long before a deletion
+        start_ms = before.complete_ms or start_ms
+    # The clock may have been set back.
+    return None if start_ms is None else min(start_ms, reading.at_ms)
+
+
+def _judge_unknown(before: ProbeState, after: ProbeState, reading: ProbeReading) -> ProbeResult:
+    outage_count = before.outage_count + 1 if reading.failures else 0
+    after = replace(after, unknown_count=before.unknown_count + 1, outage_count=outage_count)
+    had_trouble = before.reported or before.is_outage_reported
+    if had_trouble and not (after.reported or after.is_outage_reported):
+        after = replace(_without_loss(after), is_unknown_reported=True)
+        return ProbeResult(reading, after, is_news=True, is_back=True)
+    is_recent = reading.at_ms - after.seen_lost_ms < _RECOVERY_MS
+    may_be_in_recovery = is_recent and reading.hsm.lower() in after.reported
+    if after.is_outage_reported or may_be_in_recovery:
+        return ProbeResult(reading, after, is_news=False)
+    if outage_count >= UNKNOWN_IN_A_ROW:
+        after = _as_noticed(replace(after, is_outage_reported=True), reading)
+    elif after.is_unknown_reported or after.unknown_count < UNKNOWN_IN_A_ROW:
+        return ProbeResult(reading, after, is_news=False)
+    return ProbeResult(reading, replace(after, is_unknown_reported=True), is_news=True)
+
+
+def _as_noticed(state: ProbeState, reading: ProbeReading) -> ProbeState:
+    if state.reported and state.noticed_hsm == reading.hsm.lower():
+        return state  # the loss that was noticed first still lasts
+    return replace(state, noticed_hsm=reading.hsm.lower(), noticed_ms=reading.at_ms)
+
+
+def _without_loss(state: ProbeState) -> ProbeState:
+    return replace(state, noticed_hsm="", noticed_ms=None)

@@ -1,0 +1,99 @@
+"""The parts of a probe that need the kit: finding the production HSM, and notifying people."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from drengine.actions.lookup.inventory import parse_inventory
+from drengine.common.errors import DrError, InputError, InternalError
+from drengine.engine.journal.outbox import OutboxEntry
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.sign_in import SignIn
+from drengine.kit.inventories import inventory_files
+from drengine.kit.kit import Kit
+from drengine.kit.open import KitUse, read_kit
+from drengine.kit.options import KitOptions
+from drengine.kit.results import read_production
+from drengine.protect.probe.files import ProbeTarget
+from drengine.protect.probe.state import KeyStatus, ProbeResult
+from drengine.protect.schedule.notify import queue_or_send
+from drengine.runs.notify.message import event_message
+from drengine.runs.notify.outbox import drop_events
+
+
+@contextmanager
+def open_briefly(
+    home: Home, options: KitOptions, sign_in: SignIn, reporter: Reporter
+) -> Iterator[Kit]:
+    """Open the kit, or this machine's copy if the kit doesn't respond within a few seconds.
+
+    Raises:
+        DrError: neither can be opened.
+    """
+    with read_kit(home, options, reporter, KitUse.UNATTENDED, sign_in) as reading:
+        if reading.kit is None:
+            raise reading.error or InternalError("the probe has no kit")
+        yield reading.kit
+
+
+def find_target(kit: Kit) -> ProbeTarget:
+    """Return the production HSM with its newest inventory.
+
+    Right after a recovery it may have none. That of a predecessor then names the consumers.
+    """
+    production = read_production(kit)
+    predecessors = [recovery.source for recovery in reversed(production.recoveries)]
+    inventories = (_find_inventory(kit, hsm) for hsm in (production.hsm, *predecessors))
+    inventory = next(filter(None, inventories), "")
+    return ProbeTarget(kit.id, production.hsm, kit.config.hsm, inventory, kit.home.clock().now_ms())
+
+
+def _find_inventory(kit: Kit, hsm: str) -> str:
+    for file in inventory_files(kit, hsm):
+        with suppress(InputError):
+            parse_inventory(file.read_bytes(), str(file))
+            return str(file)
+    return ""
+
+
+def queue_result(kit: Kit, result: ProbeResult, key: str) -> bool:
+    """Queue the message about a result, once for each key; return whether people will get it."""
+    reading = result.reading
+    title = f"{'LAB-' if kit.content.is_lab else ''}PROBE ({reading.hsm}): {result.headline}"
+    is_ok = reading.status is KeyStatus.USABLE
+    lines = result.details()
+    # A retry could arrive after this message, and would then be taken for the present state.
+    outdated = [*KeyStatus] if result.is_back else [KeyStatus.USABLE]
+    with suppress(DrError):  # queueing reports that
+        if result.is_back:
+            unsent = dict.fromkeys(entry.content["title"] for entry in _list_unsent(kit.home))
+            lines += [f"This earlier message didn't reach everyone: {old}" for old in unsent]
+        with kit.home.open() as store:
+            drop_events(store, [f"probe.{status}" for status in outdated], kept=())
+    kind = f"probe.{reading.status}"
+    message = event_message(kind, key, title, lines, reading.hsm, is_ok=is_ok)
+    return queue_or_send(kit.home, kit, message, kit.reporter)
+
+
+def has_unsent(home: Home) -> bool:
+    """Return whether a probe's message is still to be sent; True if the outbox can't be read."""
+    with suppress(DrError):
+        return bool(_list_unsent(home))
+    return True
+
+
+def warn_of_unsent(home: Home, reporter: Reporter) -> None:
+    """Print each probe's message that is still to be sent, with the reason."""
+    with suppress(DrError):  # sending has already reported that
+        for entry in _list_unsent(home):
+            why = entry.why or "another process is sending it, or its address was changed"
+            title, address = entry.content["title"], entry.content["to"]
+            reporter.warning(f"⚠ '{title}' hasn't been sent to {address} yet: {why}")
+
+
+def _list_unsent(home: Home) -> list[OutboxEntry]:
+    with home.open(only_reads=True) as store:
+        due = [entry for entry in store.outbox.entries() if entry.state == "due"]
+    return [entry for entry in due if entry.content["event"]["type"].startswith("drengine.probe.")]

@@ -1,0 +1,198 @@
+"""Read from Azure what the scheduled jobs must reach, and derive the roles of their identities."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NoReturn
+
+from drengine.actions.inventory.read_endpoints import read_endpoints
+from drengine.actions.key_use.key_users import find_users
+from drengine.azure.blocking_calls import run_in_loop
+from drengine.common.errors import InputError
+from drengine.common.ids import part_of_id, region_key
+from drengine.estate.azure_resources import HsmResource, StorageAccount
+from drengine.estate.consumers.key_users import KeyUsers
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.hsm.private_endpoints import GONE, Endpoint
+from drengine.host.connect import signed_in
+from drengine.host.sign_in import SignIn
+from drengine.kit.kit import Kit
+from drengine.kit.open_work import previous_inventory
+from drengine.kit.storage import is_container
+from drengine.runbook.types.plan import CloudIdentity
+from drengine.runs.plans.from_kit import config_for
+
+# By id, because the service and its documentation name these roles differently.
+READING_ROLES: Final = {"Crypto Auditor": "2c18b078-7c48-4d3a-af88-5a3a1b3f82b3"}
+REFRESH_ROLES: Final = {
+    "Crypto User": "21dbd100-6940-42c2-9190-5d6cb909625b",
+    "Backup": "7b127d3c-77bd-4e3e-bbe0-dbb8971fa7f8",
+    "Restore": "6efe6056-5259-49d2-8b3d-d3d73544b20b",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class JobEstate:
+    """The Azure resources that the scheduled jobs must reach.
+
+    Attributes:
+        hsms: the production HSM, and then its standby if it has one.
+        accounts: the storage accounts, by the URL of the container.
+        users: the consumers of the HSM's keys.
+        endpoints: the HSM's private endpoints, both as they are now and as they were recorded.
+    """
+
+    where: CloudIdentity
+    hsms: Sequence[HsmResource]
+    accounts: dict[str, StorageAccount]
+    users: KeyUsers
+    endpoints: Sequence[Endpoint] = ()
+
+    @property
+    def is_private(self) -> bool:
+        """Whether a storage account or an HSM can't be reached from the internet."""
+        if any(account.is_private for account in self.accounts.values()):
+            return True
+        for hsm in self.hsms:
+            if hsm.public_access.lower() == "disabled":
+                return True
+            if str(hsm.network.get("defaultAction")).lower() == "deny":
+                return True
+        return False
+
+    @property
+    def location_apart(self) -> str:
+        """A region of the estate that isn't the production HSM's; that one if there is no other."""
+        locations = [hsm.location for hsm in self.hsms]
+        locations += [account.location for account in self.accounts.values()]
+        production, *others = map(region_key, locations)
+        return next((other for other in others if other not in ("", production)), production)
+
+    @property
+    def alert_subscriptions(self) -> list[str]:
+        """The subscriptions of the HSMs, then those of instances and SQL Database servers."""
+        ids = [running.instance.id for running in self.users.instances]
+        ids += [stopped.instance.id for stopped in self.users.stopped]
+        ids += self.users.expected
+        ids += [user.id for user in self.users.consumers if user.type.startswith(SQL_SERVER)]
+        of_hsms = [part_of_id(hsm.id, "subscriptions").lower() for hsm in self.hsms]
+        return list(dict.fromkeys([*of_hsms, *_subscriptions_of(ids)]))
+
+
+def _subscriptions_of(resource_ids: Iterable[str]) -> list[str]:
+    subscriptions = {part_of_id(resource, "subscriptions").lower() for resource in resource_ids}
+    return sorted(subscriptions - {""})
+
+
+def read_estate(kit: Kit, names: Sequence[str], sign_in: SignIn) -> JobEstate:
+    """Read the estate of an HSM and its standby. Nothing is changed.
+
+    Parameters:
+        names: the name of the production HSM, and then that of its standby if it has one.
+
+    Raises:
+        InputError: an HSM or a storage account isn't found.
+    """
+    inventory = previous_inventory(kit, names[0])
+    recorded = [Endpoint.from_json(endpoint) for endpoint in inventory.get("endpoints") or ()]
+
+    async def read() -> JobEstate:
+        async with (
+            signed_in(kit.home, sign_in, kit.reporter, only_reads=True, hsms=names) as session,
+            kit.reporter.reading("reading Azure for the job's roles"),
+        ):
+            cloud = session.cloud
+            accounts = {}
+            hsms = [await cloud.hsms.find(name) or _raise_not_found(name) for name in names]
+            for url in filter(is_container, (config_for(kit, names[0]).container_url, kit.address)):
+                name = url.split("/")[2].partition(".")[0]
+                accounts[url] = await cloud.subscription.storage_account(name) or _raise_not_found(
+                    name
+                )
+            users = await find_users(cloud, session.identity, names[0], inventory=inventory)
+            suffix = session.identity.hsm_suffix
+            endpoint_ids = hsms[0].private_endpoints
+            endpoints = await read_endpoints(cloud, names[0], suffix, endpoint_ids, recorded)
+            return JobEstate(session.identity, hsms, accounts, users, [*endpoints, *recorded])
+
+    return run_in_loop(read())
+
+
+def standby_group(kit: Kit, name: str, sign_in: SignIn) -> str:
+    """Read the standby HSM's resource group from Azure; raise `InputError` if it isn't found."""
+
+    async def read() -> str:
+        async with signed_in(kit.home, sign_in, only_reads=True, hsms=(name,)) as session:
+            hsm = await session.cloud.hsms.find(name) or _raise_not_found(name)
+            return hsm.resource_group
+
+    return run_in_loop(read())
+
+
+def _raise_not_found(name: str) -> NoReturn:
+    raise InputError(
+        f"{name} wasn't found in any subscription that this account can read",
+        hint="Check the name in drengine.yaml, and that the account has the role Reader there.",
+    )
+
+
+def hsm_roles(estate: JobEstate, *, refreshes: bool) -> list[tuple[str, str, str]]:
+    """Return the HSM's name, role name and role id of each built-in local role that a job needs.
+
+    Both HSMs get the same ones, because a refresh replaces the standby's with the source's. Azure
+    doesn't say that it restores custom roles, so the check reads a standby with a built-in one.
+
+    Parameters:
+        refreshes: the job is the standby's refresh, not the daily check.
+    """
+    if refreshes:
+        roles = REFRESH_ROLES
+    elif len(estate.hsms) > 1:  # the check reads the standby
+        roles = READING_ROLES
+    else:
+        roles = {}
+    return [(hsm.name, name, role_id) for hsm in estate.hsms for name, role_id in roles.items()]
+
+
+def _network_ids(endpoints: Sequence[Endpoint]) -> Iterator[str]:
+    """Yield the ids of the network resources that the check reads, in whichever subscription."""
+    for endpoint in endpoints:
+        # An endpoint that doesn't exist for us, such as a service's managed one in another tenant,
+        # can't be read with any role.
+        if endpoint.unread != GONE:
+            yield from (endpoint.id, endpoint.subnet, *endpoint.zones, *endpoint.records)
+
+
+def azure_roles(kit: Kit, estate: JobEstate, *, refreshes: bool) -> Iterator[tuple[str, str]]:
+    """Yield the name and scope of each Azure role that a job needs.
+
+    Parameters:
+        refreshes: the job is the standby's refresh, not the daily check.
+    """
+    config = config_for(kit, estate.hsms[0].name)
+    instance_ids = [user.instance.id for user in estate.users.instances]
+    ids = [hsm.id for hsm in estate.hsms]
+    ids += [account.id for account in estate.accounts.values()]
+    ids += instance_ids
+    ids += [consumer.id for consumer in estate.users.consumers]
+    ids.append(config.storage_identity)
+    ids += estate.users.expected  # also the instances that can't be read today
+    if not refreshes:
+        ids += [*_network_ids(estate.endpoints), config.fleet_database]
+    # Azure filters lists by permission, so a narrower scope would leave each search incomplete.
+    for subscription in _subscriptions_of(ids):
+        yield "Reader", f"/subscriptions/{subscription}"
+    for url, account in estate.accounts.items():
+        mints_sas = url != kit.address and config.storage_sas.startswith("mint:")
+        writes = mints_sas or (url == kit.address and not refreshes)
+        container = f"{account.id}/blobServices/default/containers/{url.split('/')[3]}"
+        yield f"Storage Blob Data {'Contributor' if writes else 'Reader'}", container
+        if mints_sas:
+            yield "Storage Blob Delegator", account.id
+    if refreshes:
+        yield "Managed HSM contributor", estate.hsms[1].id
+        for identity in estate.hsms[1].identities:
+            yield "Managed Identity Operator", identity
+        for instance_id in instance_ids:
+            yield "SQL Managed Instance Contributor", instance_id

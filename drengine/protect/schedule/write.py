@@ -1,0 +1,247 @@
+"""Write the files of the scheduled jobs and of Azure's alerts, and the commands that install them.
+
+Each job is one shell script, which systemd, cron or GitHub Actions starts. `templates/schedule/`
+has the files and the commands.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from drengine import __version__
+from drengine.azure.endpoints import CLOUDS, Endpoints
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import InputError, InputFileError, UsageError
+from drengine.common.files import read_text, replace_file
+from drengine.common.installation import (
+    find_untested,
+    install_locks_command,
+    installed_from,
+    package_locks,
+)
+from drengine.estate.hsm.tags import choose_tags
+from drengine.evidence.report.render import render_text
+from drengine.host.home import DATABASE
+from drengine.host.notifications.addresses import is_reference
+from drengine.host.sign_in import SignIn
+from drengine.kit.identity import job_key_file, job_signer, own_folder
+from drengine.kit.inventories import newest_inventory
+from drengine.kit.kit import Kit
+from drengine.kit.lock import lock_path
+from drengine.kit.results import production_hsm_name
+from drengine.kit.storage import is_container
+from drengine.kit.unpack import local_path
+from drengine.protect.init.roles import job_role
+from drengine.protect.schedule.job_access import JobEstate, azure_roles, hsm_roles, read_estate
+from drengine.protect.schedule.standing_approvals import standing_findings
+from drengine.runbook.types.findings import format_names
+
+_SUFFIXES: Final = {"systemd": ("service", "timer"), "cron": ("cron",), "github": ("yml",)}
+_AUDIENCES: Final = {"AzureUSGovernment": "USGov", "AzureChinaCloud": "China"}
+_CHECKSUM: Final = "Written by 'drengine check --schedule', which detects edits by this checksum: "
+_INHERITED_VARIABLES: Final = re.compile(
+    rf"(?i){DATABASE}|(HTTPS|ALL|NO)_PROXY|SSL_CERT_(FILE|DIR)|(CURL|REQUESTS)_CA_BUNDLE"
+)
+"""Variables that a job on this machine needs, too. Some can contain a password."""
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """The written files, the shell script that installs them, and notes for the user."""
+
+    files: list[Path]
+    install: str
+    notes: list[str]
+
+
+def write_schedule(
+    kit: Kit, scheduler: str, sign_in: SignIn, job_key: str = "", *, overwrite: bool = False
+) -> Schedule:
+    """Write the jobs' files next to `drengine.yaml`. Nothing is installed, or changed in Azure.
+
+    Raises:
+        InputFileError: a file was edited, and `overwrite` is false; none was written.
+        UsageError: there is no `drengine.yaml`, or `job_key` isn't `file:PATH` or `env:NAME`.
+    """
+    if kit.file is None:
+        hint = "Run it in the folder of that file, or add --config FILE."
+        raise UsageError("--schedule writes its files next to drengine.yaml", hint=hint)
+    hsm = production_hsm_name(kit)
+    config = kit.file.path.absolute()
+    hsm_names = [*dict.fromkeys(name.lower() for name in (hsm, kit.config.standby) if name)]
+    values = _locate_secrets(kit, job_key, scheduler)
+    estate = read_estate(kit, hsm_names, sign_in)
+    uses_apprise = any("apprise" in address for address in kit.config.notify)
+    locks = package_locks(with_notify=uses_apprise)
+    values |= _template_values(kit, estate, config, scheduler)
+    values |= {
+        "extras": "[notify]" if uses_apprise else "",
+        "untested": format_names(find_untested(locks)),
+        "install_tested": install_locks_command(locks),
+    }
+    kinds = ("check", "refresh")[: len(hsm_names)]  # only an HSM with a standby has a refresh
+    jobs = [_describe_job(kit, estate, kind) for kind in kinds]
+
+    files = {}
+    for job in jobs:
+        for suffix in ("sh", *_SUFFIXES[scheduler]):
+            names = job["units"] if suffix in _SUFFIXES["systemd"] else [job["name"]]
+            for name in names:
+                path = config.with_name(f"{name}.{suffix}")
+                files[path] = render_text(
+                    f"schedule/job.{suffix}.j2", **values, job=job, if_due=name != job["name"]
+                )
+    if scheduler != "github":
+        for suffix in ("sh", *_SUFFIXES[scheduler]):
+            path = config.with_name(f"{values['probe']}.{suffix}")
+            # The probe has the identity and the secrets of the daily check.
+            files[path] = render_text(f"schedule/probe.{suffix}.j2", **values, job=jobs[0])
+    if values["on_runner"]:
+        pins = (lock.read_text(encoding="utf-8") for lock in locks)
+        files[config.with_name(values["packages"])] = "".join(pins)
+    files[config.with_name(values["alerts"])] = render_text("schedule/alerts.bicep.j2", **values)
+
+    edited = [] if overwrite else [path.name for path in files if _is_edited(path)]
+    if edited:
+        raise InputFileError(
+            f"these files were edited: {', '.join(edited)}; nothing was written",
+            hint="Save your changes, and add --overwrite to replace the files.",
+        )
+    for path, text in files.items():
+        replace_file(path, _with_checksum(path, text).encode(), "the job", mode=0o644)
+    notes = render_text("schedule/notes.txt.j2", **values, jobs=jobs).splitlines()
+    notes += [f"{finding.message}. {finding.advice}" for finding in standing_findings(kit, hsm)]
+    return Schedule([*files], render_text("schedule/install.sh.j2", **values, jobs=jobs), notes)
+
+
+def _first_hsm_name(kit: Kit) -> str:
+    """Return the HSM name for jobs and alerts; it stays, so that later ones replace the earlier."""
+    return kit.chain[0].content.config.hsm_name
+
+
+def _describe_job(kit: Kit, estate: JobEstate, kind: str) -> dict[str, Any]:
+    """Return what the templates need to know of the job `check` or `refresh`."""
+    name = f"drengine-{kind}-{_first_hsm_name(kit)}"
+    refreshes = kind == "refresh"
+    if refreshes:
+        title = "Refresh the standby HSM"
+        hour = 2
+        units = [name, f"{name}-if-due"]
+        custom_role = None
+    else:
+        title = "Back up and check the HSM"
+        hour = 4
+        units = [name]
+        custom_role = job_role(kit, newest_inventory(kit, estate.hsms[0].name))
+    return {
+        "name": name,
+        "title": title,
+        "refreshes": refreshes,
+        "hour": hour,
+        "units": units,
+        "hsm_roles": hsm_roles(estate, refreshes=refreshes),
+        "custom_role": custom_role,
+        "azure_roles": [*azure_roles(kit, estate, refreshes=refreshes)],
+    }
+
+
+def _template_values(kit: Kit, estate: JobEstate, config: Path, scheduler: str) -> dict[str, Any]:
+    """Return the values that the templates of all jobs share.
+
+    Raises:
+        InputError: a scheduler can't use the path of `drengine.yaml` or of the state directory.
+    """
+    root = next((folder for folder in config.parents if (folder / ".git").exists()), config.parent)
+    paths = f"{config} {kit.home.folder}"
+    if not paths.isprintable() or re.search(r"\\|\$\{\{", paths):
+        text = "a scheduler can't use a path with a backslash, a control character or ${{"
+        raise InputError(f"{text}: {paths}", hint="Rename the folder.")
+    other_kit = kit.address if kit.file and kit.address != kit.file.address else ""
+    first_hsm = _first_hsm_name(kit)
+    return {
+        "q": lambda value: shlex.quote(str(value)),
+        "quoted": lambda value: json.dumps(str(value), ensure_ascii=False),
+        "scheduler": scheduler,
+        "on_runner": scheduler == "github" and not kit.home.lab,
+        "self_hosted": kit.home.lab or estate.is_private or not is_container(kit.address),
+        "estate": estate,
+        "tags": shlex.join(map("=".join, choose_tags({}, estate.hsms[0].tags).tags.items())),
+        "authority": CLOUDS.get(estate.where.name, Endpoints()).authority,
+        "audience": f"api://AzureADTokenExchange{_AUDIENCES.get(estate.where.name, '')}",
+        "home": kit.home,
+        "keys": own_folder(kit.home),
+        "config": config,
+        "other_kit": other_kit,
+        "repository": root,
+        "python": sys.executable,
+        "source": installed_from(),
+        "wheel": f"drengine-{__version__}-py3-none-any.whl",
+        "kit_lock": lock_path(config),
+        "first_hsm": first_hsm,
+        "probe": f"drengine-probe-{first_hsm}",
+        "alerts": f"drengine-alerts-{first_hsm}.bicep",
+        "packages": f"drengine-packages-{first_hsm}.lock",
+        "has_addresses": bool(kit.config.notify),
+    }
+
+
+def _locate_secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
+    """Return the template values that say where the jobs' secrets are; never the secrets.
+
+    Raises:
+        UsageError: `job_key` isn't `file:PATH` or `env:NAME`.
+        InputError: it isn't the kit's current job key, or a variable's name is invalid.
+    """
+    if job_key and not is_reference(job_key):
+        raise UsageError(
+            "--schedule can't hand over this job key", hint="Use file:PATH or env:NAME."
+        )
+    if job_key:
+        job_signer(kit.home, kit.content.people, job_key)  # raises unless it is the current key
+    settings = [kit.config.storage_sas]
+    settings += [str(setting) for address in kit.config.notify for setting in address.values()]
+    settings.append(kit.config.heartbeat)
+    references = sorted({setting.partition(":") for setting in settings if is_reference(setting)})
+    variables = [name for scheme, _, name in references if scheme == "env"]
+    for name in variables:
+        if not (name.isascii() and name.isidentifier()):
+            hint = "Use letters, digits and underscores in drengine.yaml."
+            raise InputError(f"a scheduled job can't have the variable {name!r}", hint=hint)
+    if scheduler != "github":
+        variables += sorted(filter(_INHERITED_VARIABLES.fullmatch, os.environ))
+    key_file = job_key_file(kit.home, kit.content.people.job_keys[-1])
+    key_scheme, _, key_location = (job_key or f"file:{key_file}").partition(":")
+    if key_scheme == "env":
+        print_command = ["printenv", key_location]
+    else:
+        print_command = ["cat", str(Path(key_location).expanduser().absolute())]
+    secret_files = {
+        path: local_path(kit, path) for scheme, _, path in references if scheme == "file"
+    }
+    has_key = job_key or key_file.exists()
+    return {
+        "variables": [] if kit.home.lab else variables,
+        "secret_files": secret_files,
+        "key_file": key_file,
+        "print_key": shlex.join(print_command) if has_key else "",
+    }
+
+
+def _with_checksum(path: Path, text: str) -> str:
+    comment = "//" if path.suffix == ".bicep" else "#"
+    return f"{text.strip()}\n\n{comment} {_CHECKSUM}{sha256_hex(text.strip().encode())[:12]}\n"
+
+
+def _is_edited(path: Path) -> bool:
+    """Return whether a job's file exists and no longer matches the checksum in its last line."""
+    if not path.exists():
+        return False
+    text = read_text(path, "the job's file").replace("\r\n", "\n").strip()
+    return text != _with_checksum(path, text.rpartition("\n")[0]).strip()

@@ -1,0 +1,1 @@
+"""Recover an HSM after a loss."""

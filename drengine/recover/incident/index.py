@@ -1,0 +1,505 @@
+"""List the incidents of this machine and the kit, without importing or continuing any run.
+
+An incident is a recovery with the runs that follow it. `Index.store` is a read-only journal store
+that also has the kit's signed copies, so `read_run`, `read_facts` and `read_sources` work on every
+run of the index, wherever it ran.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Any, Final
+
+from drengine.common.clock import Clock
+from drengine.common.errors import DrError, JournalDamaged, KitRefused
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.engine.journal.combined import CombinedStore, CopyStore, temporary_store
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.run_state import read_state
+from drengine.engine.state.run import RunStatus
+from drengine.estate.hsm.production import HsmSuccession
+from drengine.estate.recovery.outcome import KeyCount, Verdict
+from drengine.evidence.report.outcome import DatabaseCount, count_databases
+from drengine.host.home import Home
+from drengine.kit.closures import copy_closures
+from drengine.kit.format.succession import signed_hsms
+from drengine.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
+from drengine.kit.kit import Kit
+from drengine.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id, open_switches
+from drengine.kit.results import (
+    RunOutcome,
+    daily_check_follows,
+    daily_container,
+    read_needed_hsms,
+    read_production,
+)
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.planned_steps import UNREADABLE
+from drengine.runs.history.recoveries import (
+    IncidentRunKind,
+    KnownRun,
+    list_runs,
+    note_given_up,
+    runs_of_incident,
+    superseded_by,
+)
+from drengine.runs.history.run_marks import (
+    note_daily_check,
+    note_daily_container,
+    note_needed_hsms,
+    note_signature,
+    note_signed_hsm,
+)
+from drengine.runs.history.task_checklist import Task
+from drengine.runs.status.result import RunResult, read_facts, verdict_of
+from drengine.runs.status.view import RunView, read_run
+
+_COPY_COMMAND: Final = "drengine journal copy {}"
+
+
+class IncidentState(StrEnum):
+    """How far the recovery from an incident has come."""
+
+    RECOVERING = "recovering"
+    CANCELLED = "cancelled"
+    NOT_RECOVERED = "not recovered"
+    RECOVERED = "recovered"
+    PROTECTED = "protected"
+    SUPERSEDED = "superseded"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Incident:
+    """A recovery with the runs that follow it.
+
+    Attributes:
+        runs: the recovery, and then the later runs, the oldest first.
+        superseded_by: the later recovery of the same HSM, or the switch back; else empty.
+        earlier_runs: the earlier runs for the same loss: those that prepared the standby, and
+            attempts that were abandoned.
+    """
+
+    runs: Sequence[KnownRun]
+    superseded_by: str = ""
+    earlier_runs: Sequence[KnownRun] = ()
+
+    @property
+    def id(self) -> RunId:
+        """The id of the recovery's run."""
+        return self.recovery.run
+
+    @property
+    def recovery(self) -> KnownRun:
+        """The recovery, or a standby's catch-up that no recovery has followed yet."""
+        return self.runs[0]
+
+    @property
+    def open_run(self) -> KnownRun | None:
+        """The first run that has not ended."""
+        return next((run for run in self.runs if not run.is_over), None)
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentResult:
+    """The overall result of an incident. Each count is from the newest run that has it.
+
+    Attributes:
+        ended: the recovery's verdict and lines, with the present protection; None until it has
+            finished, or if its evidence can't be read.
+    """
+
+    state: IncidentState
+    ended: RunResult | None = None
+    key_count: KeyCount | None = None
+    databases: DatabaseCount | None = None
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the incident counts as recovered, although a known consumer may lack its key."""
+        is_recovered = self.state in (IncidentState.RECOVERED, IncidentState.PROTECTED)
+        return is_recovered and self.key_count is not None and self.key_count.is_partial
+
+    @property
+    def headline(self) -> str:
+        """The result in one line, if the recovery has finished; otherwise only the state."""
+        if self.ended is None or self.state is IncidentState.SUPERSEDED:
+            return str(self.state)
+        return self.ended.incident_headline
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the state, the recovery's verdict and the counts."""
+        key_count, databases = self.key_count, self.databases
+        return {
+            "state": str(self.state),
+            "verdict": self.ended.verdict if self.ended else None,
+            "consumers": key_count.to_json() if key_count else None,
+            "databases": databases and {"online": databases.online, "total": databases.total},
+        }
+
+
+@dataclass(frozen=True, slots=True)
+class KitCopies:
+    """What the index needs from a kit. It stays usable after the kit is closed.
+
+    Attributes:
+        heads: the newest signed head of each run.
+        files: the verified copy of each run that this home lacks, or that was continued elsewhere.
+        unreadable: run -> why its copy can't be used, and the remedy. These are all the runs that
+            the kit knows of, and whose state and tasks are unknown here.
+        outcomes: the signed outcome of each run of an incident. It can outlast the run's copy.
+        followed: finished recovery -> whether the daily check follows it.
+        accepted: the keys of the findings that operators have accepted.
+        switches: the unfinished runs whose target serves consumers beside the production HSM.
+        signed_hsms: finished recovery -> the last signature or return, if it came later.
+        returns: finished recovery -> the run that has switched its consumers back.
+        needed_hsms: finished recovery -> the left-over HSMs that the last check found to be needed.
+        containers: finished recovery -> the container of the daily backups.
+    """
+
+    heads: dict[RunId, CopyHead] = field(default_factory=dict)
+    files: dict[RunId, Mapping[str, bytes]] = field(default_factory=dict)
+    unreadable: dict[RunId, str] = field(default_factory=dict)
+    followed: dict[RunId, bool] = field(default_factory=dict)
+    accepted: set[str] = field(default_factory=set)
+    outcomes: dict[RunId, RunOutcome] = field(default_factory=dict)
+    switches: dict[str, HsmSuccession] = field(default_factory=dict)
+    signed_hsms: dict[RunId, HsmSuccession] = field(default_factory=dict)
+    returns: dict[RunId, str] = field(default_factory=dict)
+    needed_hsms: dict[RunId, Mapping[str, str]] = field(default_factory=dict)
+    containers: dict[RunId, str] = field(default_factory=dict)
+
+    def add(self, other: KitCopies) -> None:
+        """Add the copies of another kit."""
+        self.heads.update(other.heads)
+        self.files.update(other.files)
+        self.unreadable.update(other.unreadable)
+        self.followed.update(other.followed)
+        self.accepted.update(other.accepted)
+        self.outcomes.update(other.outcomes)
+        self.switches.update(other.switches)
+        self.signed_hsms.update(other.signed_hsms)
+        self.returns.update(other.returns)
+        self.needed_hsms.update(other.needed_hsms)
+        self.containers.update(other.containers)
+
+    def describe_unreadable(self) -> list[str]:
+        """Return a warning for each run that can't be read, unless its loss was accepted."""
+        return [
+            f"The state and tasks of run {run} are unknown: {why}"
+            for run, why in self.unreadable.items()
+            if lost_journal_id(run) not in self.accepted
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class Index:
+    """The incidents of this machine and its kit. Use it only inside `open_index`.
+
+    Attributes:
+        runs, incidents: of every run class that this machine has, the oldest first.
+    """
+
+    store: JournalStore
+    runs: Sequence[KnownRun]
+    incidents: Sequence[Incident]
+    copies: KitCopies
+
+    def incident_of(self, run: str) -> Incident | None:
+        """Return the incident to which a run or child run belongs, or None."""
+        for incident in self.incidents:
+            members = [known.run for known in (*incident.earlier_runs, *incident.runs)]
+            if root_of(RunId(run)) in members:
+                return incident
+        return None
+
+    def is_elsewhere(self, run: RunId) -> bool:
+        """Return whether a run is read from the kit's copy, because another machine has it."""
+        return root_of(run) in self.copies.files
+
+    def view(self, run: RunId, clock: Clock | None = None) -> RunView:
+        """Return the view of a run, with what the kit adds.
+
+        A run on another machine counts as being driven until it stops. The protection after a
+        recovery is shown as unknown if a newer run can't be read.
+        """
+        view = read_run(self.store, run, clock)
+        if view.protection:
+            unreadable_run = self.newer_unreadable_run(run)
+            view.protection = view.protection.outdated_by(unreadable_run, view.root.run_class)
+        status = view.root.status
+        # A process keeps running while a step asks for an answer, but not for a manual task.
+        asks = any(step.status.is_waiting for step in view.steps)
+        waits_for_task = status is RunStatus.WAITING and not asks
+        has_stopped = status.is_over or status is RunStatus.STOPPED or waits_for_task
+        if self.is_elsewhere(run) and not has_stopped:
+            view.owner = f"{self.copies.heads[view.root_run].by}, on another machine"
+        return view
+
+    def tasks(self, incident: Incident) -> list[Task]:
+        """Return an incident's tasks, with those that its earlier attempts have left."""
+        views = (self.view(known.run) for known in (incident.recovery, *incident.earlier_runs))
+        return list({task.id: task for view in views for task in view.checklist}.values())
+
+    def abandoned_switches(self, incident: Incident) -> list[HsmSuccession]:
+        """Return the incident's abandoned runs whose target still serves consumers."""
+        switches = self.copies.switches
+        runs = (*incident.earlier_runs, incident.recovery)
+        return [switches[run.run] for run in runs if run.is_abandoned and run.run in switches]
+
+    def is_overtaken(self, incident: Incident) -> bool:
+        """Return whether the recovery that supersedes an incident has ended.
+
+        A run of the incident that is still open is then no longer needed.
+        """
+        return any(known.run == incident.superseded_by and known.is_over for known in self.runs)
+
+    def result(self, incident: Incident) -> IncidentResult:
+        """Return an incident's result. It is unknown if its journals can't be read."""
+        recovery = incident.recovery
+        if recovery.is_abandoned and recovery.run in self.copies.switches:
+            return IncidentResult(IncidentState.NOT_RECOVERED)
+        if recovery.is_abandoned:
+            return IncidentResult(IncidentState.CANCELLED)
+        if not (recovery.is_over and recovery.is_recovery):
+            return IncidentResult(
+                IncidentState.SUPERSEDED if incident.superseded_by else IncidentState.RECOVERING
+            )
+        if not incident.superseded_by and self.newer_unreadable_run(incident.id):
+            return IncidentResult(IncidentState.UNKNOWN)
+        with suppress(*UNREADABLE):
+            view = self.view(incident.id)
+            ended = verdict_of(self.store, view) if view.protection else None
+            if ended:
+                return self._finished_result(incident, view, ended)
+        return IncidentResult(IncidentState.UNKNOWN)
+
+    def newer_unreadable_run(self, of_incident: str) -> str:
+        """Return a later run that can't be read, and may have changed an incident's result.
+
+        Returns an empty string if there is no such run, and for a drill. Accepting that the run's
+        journal is lost doesn't make the result known; only a later run does. A run that is accepted
+        as abandoned doesn't count.
+
+        Parameters:
+            of_incident: any run of the incident.
+        """
+        incident = self.incident_of(of_incident)
+        if incident is None or incident.recovery.run_class != RunClass.INCIDENT:
+            return ""
+        for run in sorted(self.copies.unreadable.keys() - self.copies.accepted):
+            if outcome := self.copies.outcomes.get(run):
+                is_related = incident.recovery.target in outcome.hsms
+                at_ms = outcome.began_ms or outcome.open_ms
+            else:  # a head doesn't say which HSM its run is about
+                is_related = True
+                at_ms = self.copies.heads[run].at_ms
+            if is_related and at_ms > incident.runs[-1].created_ms:
+                return run
+        return ""
+
+    def _finished_result(
+        self, incident: Incident, view: RunView, ended: RunResult
+    ) -> IncidentResult:
+        """Return the result of an incident whose recovery has finished."""
+        if view.protection and view.protection.replaced_by:  # its counts are of the other HSM
+            return IncidentResult(IncidentState.SUPERSEDED, ended)
+        comparison = view.protection.found if view.protection else None
+        if comparison and comparison.databases:
+            databases = DatabaseCount(comparison.databases_online, comparison.databases, 0, ())
+        else:
+            databases = count_databases(read_facts(self.store, incident.id, view.states))
+
+        if incident.superseded_by:
+            state = IncidentState.SUPERSEDED
+        elif view.protection and view.protection.is_protected:
+            state = IncidentState.PROTECTED
+        elif ended.verdict == Verdict.NOT_RECOVERED and not ended.is_repaired:
+            state = IncidentState.NOT_RECOVERED
+        else:
+            state = IncidentState.RECOVERED
+        return IncidentResult(state, ended, ended.key_count, databases if databases.total else None)
+
+
+@contextmanager
+def open_index(home: Home, kit: Kit | KitCopies | None = None) -> Iterator[Index]:
+    """Open the list of the incidents and runs of this machine and, if given, of a kit.
+
+    A `Kit` adds only its real incidents. Pass `read_copies(kit, run_class)` to add its drills.
+    """
+    copies = read_copies(kit) if isinstance(kit, Kit) else (kit or KitCopies())
+    with ExitStack() as stack:
+        store = stack.enter_context(home.open(only_reads=True)) if home.has_runs() else None
+        local_runs = {row.run for row in store.roots(routine=False)} if store else set()
+        if store is None or copies.files:
+            copy_store = stack.enter_context(temporary_store())
+            _add_copies(copy_store, copies)
+            store = stack.enter_context(CombinedStore(copy_store, store or copy_store, home.folder))
+        runs = [replace(known, is_here=known.run in local_runs) for known in list_runs(store)]
+        runs = [_with_acceptance(known, copies) for known in runs]
+        incidents = [
+            replace(incident, superseded_by=incident.superseded_by or copies.returns[incident.id])
+            if incident.id in copies.returns
+            else incident
+            for incident in _group_into_incidents(runs)
+        ]
+        yield Index(store, runs, incidents, copies)
+
+
+def find_lost_runs(kit: Kit) -> list[RunId]:
+    """Return the incident runs of which neither this machine nor the kit has a usable journal.
+
+    The list is empty if the kit can't be read in full.
+    """
+    with open_index(kit.home, kit) as index:
+        # The copies may be intact if the kit can't be read in full.
+        return [] if kit.problem else list(index.copies.unreadable)
+
+
+def _with_acceptance(known: KnownRun, copies: KitCopies) -> KnownRun:
+    """Return a run as ended, if it is open and an operator has accepted it as abandoned."""
+    if known.is_over or known.run not in copies.accepted:
+        return replace(known, is_given_up=False)
+    return replace(known, is_over=True, is_abandoned=True, is_given_up=True)
+
+
+def read_copies(
+    kit: Kit, run_class: str = RunClass.INCIDENT, besides: Collection[str] = ()
+) -> KitCopies:
+    """Download and verify the kit's journal copies of one run class.
+
+    This machine stores them for an outage. A run whose local journal is current isn't downloaded. A
+    copy that can't be used raises no error, and is listed in `unreadable`. Local runs are also
+    marked with what the kit says about them.
+
+    Parameters:
+        besides: the runs to leave out.
+    """
+    listed = [head for head in kit_runs(kit) if head.run_class == run_class]
+    heads = {head.run: newest_head(kit, head) for head in listed if head.run not in besides}
+    work = OpenWork.read(kit)
+    copies = KitCopies(heads, followed=daily_check_follows(kit), accepted=set(work.accepted))
+    if run_class == RunClass.INCIDENT:
+        of_incidents = (outcome for outcome in work.outcomes if outcome.recovery or outcome.open_ms)
+        copies.outcomes.update({RunId(outcome.run): outcome for outcome in of_incidents})
+    copies.switches.update({switch.run: switch for switch in open_switches(kit)})
+    production = read_production(kit)
+    changes = sorted((*signed_hsms(kit.chain), *production.returns), key=lambda event: event.at_ms)
+    for outcome in work.outcomes:
+        if not (outcome.is_recovery and changes and outcome.began_ms < changes[-1].at_ms):
+            continue
+        copies.signed_hsms[RunId(outcome.run)] = changes[-1]
+        if way_back := production.find_return_from(outcome.hsms[-1], outcome.began_ms):
+            copies.returns[RunId(outcome.run)] = way_back.run
+    if copies.followed:
+        copies.needed_hsms.update(dict.fromkeys(copies.followed, read_needed_hsms(kit)))
+        copies.containers.update(dict.fromkeys(copies.followed, daily_container(kit)))
+    copy_closures(kit)
+    # The newest come first, because the time may not be enough for all.
+    runs = [run for run in dict.fromkeys((*heads, *copies.outcomes)) if run not in besides]
+    current_here = _runs_current_here(kit.home, set(runs), heads)
+    for run in runs:
+        if run in current_here:
+            continue
+        try:
+            copies.files[run] = _read_trusted_copy(kit, run, heads.get(run))
+        except KitRefused as error:
+            why = f"{error.message}. {error.hint or _how_to_copy(run)}{_how_to_accept_loss(run)}"
+            copies.unreadable[run] = f"{kit.problem.message}." if kit.problem else why
+    # Commands that don't open the kit must know this, too. The home may be read-only.
+    if (copies.followed or copies.accepted) and kit.home.has_runs():
+        with suppress(DrError), kit.home.open() as store:
+            _note_kit_state(store, copies)
+    return copies
+
+
+def _read_trusted_copy(kit: Kit, run: RunId, head: CopyHead | None) -> dict[str, bytes]:
+    """Return the files of a run's copy; raise `KitRefused` if it is missing or can't be trusted."""
+    if head is None:
+        raise KitRefused("the kit has its result, but no copy of it")
+    if head.is_retired:  # whoever has that key could forge a copy
+        raise KitRefused(
+            f"the key with which {head.by} signed its copy is retired",
+            hint=f"An operator who lacks the run imports it with '{command(IMPORT, run)}'."
+            f" To sign it again: {command(_COPY_COMMAND, run)}",
+        )
+    return read_copy(kit, head)
+
+
+def _how_to_copy(run: RunId) -> str:
+    return f"On a machine that has the run, an operator runs: {command(_COPY_COMMAND, run)}"
+
+
+def _how_to_accept_loss(run: RunId) -> str:
+    return f"   # If no machine has it: {command(ACCEPT, lost_journal_id(run))}"
+
+
+def _note_kit_state(store: JournalStore, copies: KitCopies) -> None:
+    """Mark in a store what the kit says about the production HSM, and about abandoned runs."""
+    note_daily_check(store, copies.followed)
+    note_signed_hsm(store, copies.signed_hsms)
+    for run, needed in copies.needed_hsms.items():
+        note_needed_hsms(store, run, needed)
+    for run, url in copies.containers.items():
+        note_daily_container(store, [run], url)
+    note_given_up(store, copies.accepted)
+
+
+def _runs_current_here(home: Home, runs: set[RunId], heads: Mapping[RunId, CopyHead]) -> set[RunId]:
+    """Return the runs that this machine has, unless another machine has continued them."""
+    if not (runs and home.has_runs()):
+        return set()
+    current = set()
+    with home.open(only_reads=True) as store:
+        for run in filter(store.exists, runs):
+            if run not in heads or not _was_continued_elsewhere(store, heads[run]):
+                current.add(run)
+    return current
+
+
+def _was_continued_elsewhere(store: JournalStore, head: CopyHead) -> bool:
+    """Return whether the kit's head shows that another machine has continued a local, open run."""
+    try:
+        state = read_state(store, head.run)
+    except JournalDamaged:  # a copy would hide that from the commands that act on this journal
+        return False
+    if state.status.is_over or head.is_retired:
+        return False
+    return head.is_over or holder_rank(head.holder) > holder_rank(state.holder)
+
+
+def _add_copies(store: CopyStore, copies: KitCopies) -> None:
+    """Load the copies into a store, and move each damaged one to `copies.unreadable`."""
+    for run, files in list(copies.files.items()):
+        try:
+            store.add_copy(files)
+            note_signature(store, run, copies.heads[run].at_ms)
+        except (*UNREADABLE, LookupError) as error:
+            remedy = f"{_how_to_copy(run)}{_how_to_accept_loss(run)}"
+            copies.unreadable[run] = f"its copy is damaged ({error}). {remedy}"
+            del copies.files[run]
+    _note_kit_state(store, copies)
+
+
+def _group_into_incidents(runs: Sequence[KnownRun]) -> list[Incident]:
+    """Group runs, which must be the oldest first, into incidents.
+
+    Follow-up runs and switches of late instances join their recovery. A standby's catch-up or an
+    abandoned attempt joins the later run for the same loss, as one of its `earlier_runs`.
+    """
+    incidents: list[Incident] = []
+    for known in runs:
+        if known.kind in (IncidentRunKind.LATE_SWITCH, IncidentRunKind.PROTECTION):
+            continue
+        earlier_runs: list[KnownRun] = []
+        predecessors = [incident for incident in incidents if incident.recovery.leads_to(known)]
+        for earlier in predecessors:
+            incidents.remove(earlier)
+            earlier_runs += [*earlier.earlier_runs, earlier.recovery]
+        members = runs_of_incident(runs, known)
+        incidents.append(Incident(members, superseded_by(runs, known), earlier_runs))
+    return incidents

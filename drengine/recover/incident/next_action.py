@@ -1,0 +1,155 @@
+"""Decide what `recover` does next. Pure.
+
+The decision depends only on the runs that exist, so it is the same after a crash and on another
+machine. There is no state file that could disagree with the journals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import Enum, auto
+from typing import Final
+
+from drengine.runbook.types.known_inputs import as_names
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun, runs_of_incident
+
+_FIRST_RUN_KINDS: Final = (
+    IncidentRunKind.CATCH_UP,
+    IncidentRunKind.RECOVERY,
+    IncidentRunKind.FAILBACK,
+)
+
+
+class Health(Enum):
+    """The present state of the production HSM."""
+
+    SERVES = auto()
+    NEW_OUTAGE = auto()  # it responds, but a consumer that had its key lacks it again
+    LOST = auto()
+
+
+class NextAction(Enum):
+    """What `recover` does next."""
+
+    COMPARE_OPTIONS = auto()  # compare the recovery options, and start one
+    READ_HEALTH = auto()  # read whether the production HSM still works
+    IMPORT = auto()  # fetch a run that this state directory lacks
+    RESUME = auto()  # continue a run that hasn't ended
+    SWITCH_LATE = auto()  # switch the instances that were found only during the recovery
+    PROTECT = auto()  # start the follow-up run, `mhsm-protect-again`
+    REPORT = auto()  # the follow-up run has ended, too
+
+
+def current_runs(runs: Sequence[KnownRun], hsm: str) -> list[KnownRun]:
+    """Return the newest recovery or failback from or to an HSM, and then the runs that follow it.
+
+    Recoveries that were cancelled or rolled back don't count; without another, the list is empty.
+    It is also empty if such a run has left consumers on its target, because no earlier result is
+    true then. `hsm` is in lower case.
+    """
+    oldest_first = sorted(runs, key=lambda run: run.created_ms)
+    for run in reversed(oldest_first):
+        if run.kind not in _FIRST_RUN_KINDS or hsm not in (run.source, run.target):
+            continue
+        if not run.is_abandoned:
+            return runs_of_incident(oldest_first, run)
+        if run.has_switched:
+            break
+    return []
+
+
+def newest_attempt(runs: Sequence[KnownRun], hsm: str) -> KnownRun | None:
+    """Return the newest recovery or failback from or to an HSM, even if it was abandoned."""
+    first_runs = (run for run in runs if run.kind in _FIRST_RUN_KINDS)
+    attempts = [run for run in first_runs if hsm in (run.source, run.target)]
+    return max(attempts, key=lambda run: run.created_ms, default=None)
+
+
+def hsm_to_read(first: KnownRun) -> str:
+    """Return the HSM that must work for an incident's runs to continue; empty if there is none.
+
+    An open recovery has none, because it is about a loss. An open failback is planned work, and its
+    source can be lost meanwhile.
+    """
+    if first.is_over:
+        return first.target
+    return first.source if first.kind is IncidentRunKind.FAILBACK else ""
+
+
+def pending_late_switches(runs: Sequence[KnownRun]) -> list[Mapping[str, str]]:
+    """Return the inputs of each run that is still to be started for late instances.
+
+    Late instances are those that were found only during the recovery, which is `runs[0]`. One run
+    switches those of one lost HSM, and it isn't started twice.
+    """
+    tried = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH}
+    return [inputs for source, inputs in runs[0].late.items() if source not in tried]
+
+
+def instances_to_switch(runs: Sequence[KnownRun]) -> set[str]:
+    """Return the lower-case names of the late instances whose switch hasn't ended yet.
+
+    Late instances are those that were found only during the recovery, which is `runs[0]`.
+    """
+    ended = {run.source for run in runs if run.kind is IncidentRunKind.LATE_SWITCH and run.is_over}
+    names = set()
+    for source, inputs in runs[0].late.items():
+        if source not in ended:
+            instance_ids = as_names(inputs.get("only_instances"))
+            names |= {instance.rpartition("/")[2].lower() for instance in instance_ids}
+    return names
+
+
+def next_action(
+    runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int
+) -> NextAction:
+    """Return what to do after the runs from `current_runs`. No follow-up run is started twice.
+
+    Parameters:
+        health: the state of the HSM from `hsm_to_read`; None until it is read.
+    """
+    if not runs or _is_past_incident(runs, hsm, health, now_ms):
+        return NextAction.COMPARE_OPTIONS
+    if health is None and hsm_to_read(runs[0]):
+        return NextAction.READ_HEALTH
+    if not all(run.is_here for run in runs):
+        return NextAction.IMPORT
+    if not all(run.is_over for run in runs):
+        return NextAction.RESUME
+    if any(run.kind is IncidentRunKind.PROTECTION for run in runs):
+        return NextAction.REPORT
+    if pending_late_switches(runs):
+        return NextAction.SWITCH_LATE
+    return NextAction.PROTECT
+
+
+def _is_past_incident(
+    runs: Sequence[KnownRun], hsm: str, health: Health | None, now_ms: int
+) -> bool:
+    """Return whether the runs don't address the present problem, so a new recovery is needed.
+
+    Parameters:
+        runs: a recovery, and then the runs that follow it.
+        health: the state of the HSM from `hsm_to_read`; None until it is read.
+    """
+    first, last = runs[0], runs[-1]
+    if any(run.has_moved for run in runs):
+        return True  # another machine has continued a run, so the journal here is out of date
+    if not hsm_to_read(first):
+        return False
+    if first.kind is IncidentRunKind.CATCH_UP:
+        return True  # the takeover comes next
+    if health in (Health.LOST, Health.NEW_OUTAGE):
+        return True  # the auto-heal deadline is running, so this comes before any open run
+    if not first.is_over:
+        return False
+    if first.later_production:
+        return True  # its target's health says nothing about the production HSM
+    if first.is_unsigned:
+        return False  # the kit still names the lost HSM, which must not be rebuilt again
+    if last.is_unsigned or last.is_newly_signed(now_ms):
+        return False  # its evidence can be sealed only after that signature
+    # After a day, the runs count only for the recovered HSM, until it is known to be protected.
+    if last.is_over and last.is_old(now_ms):
+        return (last.is_protected and not last.unreadable_run) or hsm != first.target
+    return False

@@ -1,0 +1,169 @@
+"""Decide what the report of an incident says. `templates/report/incident.html.j2` lays it out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from drengine.estate.recovery.outcome import Reached, Verdict
+from drengine.evidence.bundle.incident import RunEvidence
+from drengine.evidence.facts.types import EvidenceFacts
+from drengine.evidence.report.appearance import Tone
+from drengine.evidence.report.charts import Chart
+from drengine.evidence.report.incident_summary import IncidentAccount
+from drengine.evidence.report.outcome import IncidentLosses, key_count_of
+from drengine.evidence.report.times import describe_downtime
+from drengine.recover.incident.index import IncidentResult, IncidentState
+from drengine.runs.history.protection import Protection
+from drengine.runs.history.task_checklist import Task
+
+_TONES: Final[Mapping[IncidentState, Tone]] = {
+    IncidentState.PROTECTED: Tone.GOOD,
+    IncidentState.RECOVERED: Tone.CARE,
+    IncidentState.RECOVERING: Tone.CALM,
+    IncidentState.SUPERSEDED: Tone.CALM,
+    IncidentState.NOT_RECOVERED: Tone.BAD,
+    IncidentState.CANCELLED: Tone.BAD,
+    IncidentState.UNKNOWN: Tone.BAD,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentPage:
+    """What the report of an incident shows.
+
+    Attributes:
+        runs: the recovery first.
+        evidence: a run can have several sealed bundles.
+        damaged: the folders of the bundles whose files are not those that were sealed.
+        earlier_tasks: the open tasks of earlier incidents, except those in `tasks`.
+        summary: what `drengine verify` prints, too.
+        milestones: time, kind and name of each event that the timeline marks.
+        recovery_result: the sentence that says how the recovery ended, once it has.
+        operators: each run that was read from the kit -> who has it on their machine.
+        waits: whom an incident that is still open waits for.
+        is_stopped: the recovery doesn't continue until an operator acts.
+        files: the instructions that are in the folder.
+        unknown: what couldn't be read, so that the page may be incomplete.
+    """
+
+    result: IncidentResult
+    protection: Protection | None
+    runs: Sequence[EvidenceFacts]
+    evidence: Sequence[RunEvidence]
+    damaged: Sequence[str]
+    summary: IncidentAccount
+    milestones: Sequence[tuple[int, str, str]]
+    chart: Chart
+    losses: IncidentLosses
+    recovery_result: str
+    operators: Mapping[str, str]
+    listeners: Sequence[str]
+    tasks: Sequence[Task]
+    earlier_tasks: Sequence[Task]
+    waits: Sequence[str]
+    is_stopped: bool
+    files: Sequence[str]
+    unknown: Sequence[str]
+    written_ms: int
+
+    @property
+    def is_hsm_only(self) -> bool:
+        """Whether the HSM is recovered, but no consumer has its key."""
+        count = self.result.key_count
+        return self.result.is_partial and count is not None and not count.with_key
+
+    @property
+    def downtime(self) -> str:
+        """How long databases were inaccessible, and whether the auto-heal window was met."""
+        return describe_downtime(self.runs[0])
+
+    @property
+    def tone(self) -> Tone:
+        """The result's colour. It is green only if nothing is lost, late or left to do."""
+        state = self.result.state
+        if state is IncidentState.RECOVERING and self.is_stopped:
+            return Tone.BAD
+        if self.result.is_partial:  # it mustn't look like a success with a few open tasks
+            return Tone.CARE if state is IncidentState.PROTECTED else Tone.BAD
+        if state is IncidentState.PROTECTED and self._has_reservations:
+            return Tone.CARE
+        return _TONES[state]
+
+    @property
+    def _has_reservations(self) -> bool:
+        comparison = self.protection.found if self.protection else None
+        return bool(
+            self.losses.lasting
+            or (comparison and comparison.accepted)
+            or any(not task.is_done for task in self.tasks)
+            or self.runs[0].verdict != Verdict.RECOVERED
+            or self.summary.rto.reached is Reached.MISSED
+        )
+
+    @property
+    def headline(self) -> str:
+        """The result in one line."""
+        ended = self.result.ended
+        if ended and self.result.state is not IncidentState.SUPERSEDED:
+            headline = self.result.headline
+            if self.losses.lasting and not ended.has_losses:
+                headline += "; a later run has recorded losses"
+            return headline[0].upper() + headline[1:]
+        progress = "has stopped" if self.is_stopped else "is in progress"
+        status = self.runs[0].status
+        ending = status if status in ("cancelled", "rolled back") else "abandoned"
+        if self.result.state is IncidentState.NOT_RECOVERED and ending == status:
+            return f"Not recovered: the recovery was {ending} after it had switched consumers"
+        return {
+            IncidentState.RECOVERING: f"Not recovered yet: the recovery {progress}",
+            IncidentState.NOT_RECOVERED: "Not recovered",
+            IncidentState.CANCELLED: f"Not recovered: the recovery was {ending}",
+            IncidentState.SUPERSEDED: "Superseded by a later recovery of the same HSM",
+            IncidentState.UNKNOWN: "The result is unknown: some of its journals can’t be read",  # noqa: RUF001
+        }[self.result.state]
+
+    @property
+    def service_ms(self) -> int | None:
+        """How long it took until service was restored; None if that wasn't measured."""
+        if self.is_hsm_only:
+            return None
+        if not self.runs[0].incident:  # a failback has only the time that it took
+            return self.runs[0].rto.actual_ms
+        return self.summary.times.service_back_after_ms
+
+    @property
+    def unmeasured_service(self) -> str:
+        """What is shown instead of `service_ms` if that is None."""
+        if self.is_hsm_only or self.result.state is IncidentState.RECOVERING:
+            return "Not yet"
+        if self.result.state is IncidentState.NOT_RECOVERED or self.summary.times.waits_for:
+            return "Not confirmed"
+        return "Not measured"
+
+    @property
+    def shown_waits(self) -> list[str]:
+        """Whom the incident waits for, including the operator of a recovery that has stopped."""
+        if self.is_stopped and not self.waits:
+            return ["Waiting for an operator to continue: drengine recover"]
+        return list(self.waits)
+
+    @property
+    def uncounted_consumers(self) -> Sequence[str]:
+        """The consumers that were stopped during the recovery, and that no run has counted."""
+        users, count = self.runs[0].users, self.result.key_count
+        at_recovery = key_count_of(self.runs[0])
+        if not (count and users and at_recovery):
+            return ()
+        # If the total has changed, a follow-up run has counted them.
+        return users.stopped if at_recovery.known == count.known else ()
+
+    @property
+    def break_glass_runs(self) -> list[str]:
+        """The ids of the runs in which one person approved alone."""
+        return [
+            run.run
+            for run in self.runs
+            if any(decision.break_glass for gate in run.gates for decision in gate.decisions)
+        ]

@@ -1,0 +1,386 @@
+"""Write the folder of an incident: its report, and the evidence of each of its runs.
+
+The folder can be written again at any time. Sealed bundles are only ever added to it.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import InputError, UsageError
+from drengine.common.files import UNFINISHED, read_bounded, replace_file
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.engine.core.commands import StopReason
+from drengine.engine.journal.locks import waiting_lock
+from drengine.engine.journal.store import JournalStore
+from drengine.evidence.bundle.folder import read_sources, write_evidence, write_files
+from drengine.evidence.bundle.incident import CONTENTS, PAGE, IncidentContents, RunEvidence
+from drengine.evidence.bundle.layout import (
+    FOLDER,
+    MANIFEST,
+    MAX_DOCUMENT_BYTES,
+    STAMPS,
+    SUMS,
+    is_safe_name,
+    read_sums,
+)
+from drengine.evidence.bundle.previous import read_earlier
+from drengine.evidence.bundle.verify_bundle import is_bundle
+from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
+from drengine.evidence.report.charts import incident_chart
+from drengine.evidence.report.incident_summary import summarize_incident
+from drengine.evidence.report.outcome import incident_losses, recovered_sentence
+from drengine.evidence.report.render import render_executive
+from drengine.host.home import BUNDLES, Home
+from drengine.host.reporter import Reporter
+from drengine.host.store import LATEST, find_run
+from drengine.recover.incident.index import Incident, IncidentState, Index
+from drengine.recover.incident.page import IncidentPage
+from drengine.recover.incident.summary import all_tasks, summarize
+from drengine.recover.incident.task_list import open_task_list
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.drive.options import KitAccess
+from drengine.runs.history.task_checklist import Task
+from drengine.runs.reports.report import actions_document
+from drengine.runs.status.notices import lost_listener_lines
+from drengine.runs.status.result import stop_reason_of
+
+_LOCK: Final = "incidents.lock"
+_CONTINUES_BY_ITSELF: Final = (None, StopReason.WAITING, StopReason.NEEDS)
+
+_UNSEALED: Final = "unsealed"
+_DRAFTS: Final = f"{UNFINISHED}evidence"
+
+
+def report_incident(
+    home: Home, run: str, access: KitAccess, reporter: Reporter
+) -> tuple[RunId, Path]:
+    """Write the report of a run's incident; return the incident's id and the report's folder.
+
+    Raises:
+        UsageError: the run belongs to no incident.
+        InputError: the name matches no run or several, the kit's copy of the run can't be read, or
+            the folder can't be written.
+    """
+    with open_task_list(home, access, reporter) as task_list:
+        for line in task_list.index.copies.describe_unreadable():
+            reporter.warning(f"⚠ {line}")
+        incident = _find_incident(task_list.index, run, reporter)
+        page = write_incident_report(home, task_list.index, incident, lacks_kit=task_list.lacks_kit)
+        return incident.id, page.parent
+
+
+def _find_incident(index: Index, run_name: str, reporter: Reporter) -> Incident:
+    """Return the incident of the run that `run_name` selects: an id, its beginning, or `LATEST`.
+
+    Raises:
+        InputError: the name matches no run or several, or a run whose copy can't be read.
+        UsageError: the run belongs to no incident.
+    """
+    if run_name == LATEST and index.incidents:
+        return _choose_latest(index.incidents, reporter)
+    if any(run_name == LATEST or run.startswith(run_name) for run in index.copies.unreadable):
+        raise InputError(
+            "the kit's copy of the incident can't be read; no report was written",
+            hint="Do what the warning above says, or write the report on the run's own machine.",
+        )
+    run = find_run(index.store, run_name)
+    if incident := index.incident_of(run):
+        return incident
+    raise UsageError(
+        f"run {run} belongs to no known incident, so --out is needed",
+        hint=command("For the run's own report: drengine report {} --out FOLDER", run),
+    )
+
+
+def _choose_latest(incidents: Sequence[Incident], reporter: Reporter) -> Incident:
+    """Return the newest real incident, as other machines do; without one, the newest drill."""
+    real_incidents = [
+        incident for incident in incidents if incident.recovery.run_class == RunClass.INCIDENT
+    ]
+    chosen, newest = (real_incidents or incidents)[-1], incidents[-1]
+    reporter.notice(f"This is the report of the {chosen.recovery.run_class} {chosen.id}.")
+    if newest is not chosen:
+        other = command("drengine report {}", newest.id)
+        reporter.notice(f"For the newer {newest.recovery.run_class}: {other}")
+    return chosen
+
+
+def write_incident_report(
+    home: Home,
+    index: Index,
+    incident: Incident,
+    folder: Path | None = None,
+    *,
+    lacks_kit: bool = False,
+) -> Path:
+    """Write the folder of an incident, by default in the state directory, and return its page.
+
+    Parameters:
+        lacks_kit: the kit can't be read now, so the index has only what this machine has kept.
+
+    Raises:
+        InputError: the folder can't be written.
+    """
+    folder = folder or home.folder / "incidents" / incident.id
+    runs = [known.run for known in (*incident.runs, *incident.earlier_runs)]
+    files = dict(_instruction_files(index, index.tasks(incident)))
+    unknown = index.copies.describe_unreadable()
+    if lacks_kit:
+        unknown.append("The kit can't be read in full, so other machines' work may be missing.")
+    try:
+        home.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with waiting_lock(home.folder / _LOCK):
+            evidence = add_evidence(home, index.store, runs, folder)
+            now_ms = home.clock().now_ms()
+            page = _read_page(index, incident, folder, evidence, list(files), unknown, now_ms)
+            files[PAGE] = render_executive(page.runs[0], incident=page).encode()
+            contents = IncidentContents(
+                evidence, {name: sha256_hex(data) for name, data in files.items()}
+            )
+            for name, data in {**files, CONTENTS: contents.to_bytes()}.items():
+                replace_file(folder / name, data)
+    except OSError as error:
+        raise InputError(f"writing the incident's report to {folder}: {error}") from error
+    return folder / PAGE
+
+
+def _instruction_files(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:
+    """Yield the name and content of each file of instructions that a task refers to.
+
+    The path in a task's command exists only on the machine that drove its run.
+    """
+    for task in tasks:
+        sha256 = task.record.instructions
+        if sha256 and index.store.has_object(sha256):
+            yield task.record.instructions_file, index.store.get_object(sha256)
+
+
+def _earlier_open_tasks(index: Index, incident: Incident) -> list[Task]:
+    """Return the open tasks of the incidents before this one, except those it has inherited."""
+    own_task_ids = {task.id for task in index.tasks(incident)}
+    earlier_runs = {
+        known.run
+        for earlier in index.incidents[: index.incidents.index(incident)]
+        if earlier.recovery.run_class == incident.recovery.run_class
+        for known in earlier.runs
+    }
+    other_open_tasks = (
+        task for task in all_tasks(index) if task.id not in own_task_ids and not task.is_done
+    )
+    return [task for task in other_open_tasks if task.runs[0] in earlier_runs]
+
+
+def _read_page(
+    index: Index,
+    incident: Incident,
+    folder: Path,
+    evidence: Sequence[RunEvidence],
+    files: Sequence[str],
+    unknown: Sequence[str],
+    now_ms: int,
+) -> IncidentPage:
+    """Collect what an incident's report page shows, from its runs and the evidence in `folder`.
+
+    Parameters:
+        files: the names of the files of instructions in the folder.
+        unknown: sentences about what couldn't be read.
+    """
+    run_ids = dict.fromkeys(RunId(run_evidence.run) for run_evidence in evidence)
+    runs = [read_sources(index.store, run).facts() for run in run_ids]
+    bundles = [run_evidence.folder for run_evidence in evidence if run_evidence.is_sealed]
+    summary = summarize(index, incident)
+    view = index.view(incident.id)
+    open_view = index.view(incident.open_run.run) if incident.open_run else None
+    course = summarize_incident(runs)
+    if open_view is None:  # after a standby's catch-up, someone has to start the takeover
+        is_stopped = summary.result.state is IncidentState.RECOVERING
+    else:
+        is_stopped = (
+            stop_reason_of(open_view) not in _CONTINUES_BY_ITSELF and not summary.is_overtaken
+        )
+    protected_ms = None
+    if (
+        summary.result.state is IncidentState.PROTECTED
+        and view.protection
+        and view.protection.first
+    ):
+        protected_ms = view.protection.first[1].at_ms
+    times = (
+        (course.times.start_ms, "incident", "start"),
+        (course.times.keys_back_ms, "back", "keys back"),
+        (course.times.service_back_ms, "back", "service back"),
+        (protected_ms, "back", "protected"),
+    )
+    milestones = sorted((at_ms, kind, name) for at_ms, kind, name in times if at_ms is not None)
+    comparison = view.protection.found if view.protection else None
+    operators: dict[str, str] = {
+        run: index.copies.heads[run].by for run in run_ids if index.is_elsewhere(run)
+    }
+    return IncidentPage(
+        result=summary.result,
+        protection=view.protection,
+        runs=runs,
+        evidence=evidence,
+        damaged=[name for name in bundles if not is_intact(folder / name)],
+        summary=course,
+        milestones=milestones,
+        chart=incident_chart(runs, milestones),
+        losses=incident_losses(runs, comparison),
+        recovery_result=recovered_sentence(runs[0]),
+        operators=operators,
+        listeners=lost_listener_lines(open_view or view),
+        tasks=index.tasks(incident),
+        earlier_tasks=_earlier_open_tasks(index, incident),
+        waits=[wait.headline for wait in summary.waits],
+        is_stopped=is_stopped,
+        files=files,
+        unknown=unknown,
+        written_ms=now_ms,
+    )
+
+
+def add_evidence(
+    home: Home, store: JournalStore, runs: Sequence[RunId], folder: Path
+) -> list[RunEvidence]:
+    """Put each run's sealed bundles, or else its unsealed evidence, into an incident's folder.
+
+    Returns a description of each. People keep their own files there, too. So a sealed bundle is
+    never replaced or deleted, and earlier unsealed evidence is deleted only as far as it is
+    unchanged. The caller must hold the file lock `incidents.lock`.
+    """
+    drafts = folder / _DRAFTS
+    shutil.rmtree(drafts, ignore_errors=True)  # left by a process that was killed
+    for unsealed_folder in list((folder / _UNSEALED).glob("r-*")):
+        _remove_unsealed(unsealed_folder)
+    evidence = []
+    for run in runs:
+        for original in filter(is_intact, _find_bundles(run, home.folder / BUNDLES)):
+            _copy_bundle(original, run, folder)
+        run_folders = _find_bundles(run, folder)
+        if not run_folders:
+            actions = actions_document(home, store, run)
+            draft = write_evidence(store, run, drafts / run, actions=actions)
+            run_folders = [_move_to_free_name(draft, folder / _UNSEALED / run)]
+        evidence += [_describe_evidence(run, run_folder, folder) for run_folder in run_folders]
+    shutil.rmtree(drafts, ignore_errors=True)
+    return evidence
+
+
+def is_intact(bundle: Path) -> bool:
+    """Return whether a bundle's files are those that were sealed. The signature isn't checked."""
+    try:
+        read_earlier(bundle, None)
+    except (OSError, *MALFORMED_INPUT_ERRORS):
+        return False
+    return True
+
+
+def _find_bundles(run: RunId, folder: Path) -> list[Path]:
+    """Return the bundles of a run below a folder, whatever people have named them."""
+    candidates = {file.parent for name in (MANIFEST, SUMS) for file in folder.rglob(name)} - {
+        folder
+    }
+    return [
+        candidate
+        for candidate in sorted(candidates)
+        if is_safe_name(candidate.relative_to(folder).as_posix())
+        if is_bundle(candidate) and _is_bundle_of_run(run, candidate)
+    ]
+
+
+def _is_bundle_of_run(run: RunId, bundle: Path) -> bool:
+    """Return whether a bundle's manifest names a run; if it is damaged, go by the folder name."""
+    try:
+        return bool(json.loads(read_bounded(bundle / MANIFEST, MAX_DOCUMENT_BYTES))["run"] == run)
+    except (
+        OSError,
+        *MALFORMED_INPUT_ERRORS,
+    ):  # a damaged bundle must not pass for a run without one
+        return run in bundle.name
+
+
+def _copy_bundle(original: Path, run: RunId, folder: Path) -> None:
+    """Copy a bundle into the folder, or add its later time stamps and reviews to an intact copy."""
+    source = _list_files(original)
+    for copy in map(_list_files, _find_bundles(run, folder)):
+        if copy.digest(MANIFEST) == source.digest(MANIFEST):
+            _complete_copy(copy, source, folder / _DRAFTS)
+            if is_intact(copy.folder):
+                return
+    files = {name: file.read_bytes() for name, file in source.files.items()}
+    _move_to_free_name(write_files(folder / _DRAFTS / run, files), folder / run)
+
+
+def _complete_copy(copy: FolderCheck, source: FolderCheck, drafts: Path) -> None:
+    """Add the files that a bundle's copy lacks, and bring its list of time stamps up to date.
+
+    A copy with a file of its own, such as another time stamp, is left unchanged.
+    """
+    if any(copy.digest(name) != source.digest(name) for name in copy.files.keys() - {STAMPS}):
+        return
+    lacking = [name for name in source.files if copy.digest(name) != source.digest(name)]
+    for name in lacking:
+        draft = write_files(drafts / "added", {"file": source.files[name].read_bytes()})
+        (copy.folder / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (draft / "file").replace(copy.folder / name)
+        draft.rmdir()
+
+
+def _remove_unsealed(run_folder: Path) -> None:
+    """Delete a run's unsealed evidence: its unchanged files, its checksums and empty folders.
+
+    Files that people have added or changed stay. Nothing is deleted from a sealed bundle, through a
+    symbolic link, or without drengine's own list of checksums.
+    """
+    if run_folder.is_symlink() or is_bundle(run_folder):
+        return
+    listing = _list_files(run_folder)
+    try:
+        checksums = read_sums(read_bounded(run_folder / SUMS, MAX_DOCUMENT_BYTES))
+    except (OSError, ValueError):
+        return
+    if FOLDER.facts not in checksums:  # someone else's checksums
+        return
+    unchanged = [run_folder / name for name in checksums if listing.digest(name) == checksums[name]]
+    for file in (*unchanged, run_folder / SUMS):  # the checksums last, so that this can be repeated
+        file.unlink()
+    parents = {parent for name in checksums for parent in Path(name).parents}
+    for subfolder in (
+        *(run_folder / name for name in sorted(parents, reverse=True)),
+        run_folder.parent,
+    ):
+        with suppress(OSError):
+            subfolder.rmdir()
+
+
+def _list_files(folder: Path) -> FolderCheck:
+    check = FolderCheck(folder)
+    check.list_files()
+    return check
+
+
+def _move_to_free_name(draft: Path, preferred: Path) -> Path:
+    """Rename `draft` to `preferred`, with a number added if that exists; return the new path."""
+    preferred.parent.mkdir(mode=0o700, exist_ok=True)
+    free_path = next(path for path in _numbered_names(preferred) if not path.exists())
+    return draft.rename(free_path)
+
+
+def _numbered_names(preferred: Path) -> Iterator[Path]:
+    yield preferred
+    yield from (preferred.with_name(f"{preferred.name}-{number}") for number in count(2))
+
+
+def _describe_evidence(run: RunId, run_folder: Path, folder: Path) -> RunEvidence:
+    name = run_folder.relative_to(folder).as_posix()
+    return RunEvidence(run, name, is_bundle(run_folder), _list_files(run_folder).digest(SUMS))

@@ -1,0 +1,663 @@
+"""Fill in the inputs of the plan that recovers an HSM.
+
+The user's inputs come first, then earlier runs, files and Azure. `resolve` asks for the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from drengine.common.addresses import backup_folder
+from drengine.common.canonical_json import Json
+from drengine.common.errors import InputError
+from drengine.common.ids import group_of, is_same_id, part_of_id, region_key
+from drengine.common.secret import USER_DELEGATION
+from drengine.common.text import one_line
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.common.traits import Trait
+from drengine.estate.azure_resources import HsmResource
+from drengine.estate.backup_folders import folder_form, folder_time_ms, is_folder_of, is_secondary
+from drengine.estate.candidate_hsm import CANDIDATE
+from drengine.estate.hsm.lineage import empty_backup_warning
+from drengine.recover.planner.choose_backup import Backup, choose_backup, may_be_incomplete
+from drengine.recover.planner.find_documents import RecoveryDocuments, choose_domain
+from drengine.recover.planner.options import LostHsm, RecoveryOption
+from drengine.recover.planner.questions import Questions, retry_command
+from drengine.recover.planner.restore_options import RestoreOptions
+from drengine.runbook.types.findings import format_names
+from drengine.runbook.types.runbook import InputSpec, Runbook
+from drengine.runs.plans.choose_inventory import choose_inventory
+
+ReadRestoreOptions = Callable[[str, Sequence[str]], RestoreOptions]
+"""Takes a container URL and the known identities of the lost HSM, and reads from Azure."""
+
+_ADOPTED_INPUTS: Final = (
+    *("target_hsm", "resource_group", "location", "storage_identity", "storage_sas"),
+    *("sku", "protects_sql", "operator_addresses", "allow_all_networks"),
+)
+"""Inputs that a plan takes from the cancelled run whose HSM it reuses."""
+
+_REBUILD_INPUTS: Final = ("location", "sd_file", "container_url")
+
+_FILE_INPUTS: Final = ("sd_file", "inventory")
+
+
+class InputsMissing(InputError):
+    """A plan needs inputs that weren't found.
+
+    Attributes:
+        descriptions: the name of each input -> what it is.
+        reasons: the name of each input -> what was searched, or why the result is unclear.
+    """
+
+    def __init__(
+        self, message: str, hint: str, descriptions: Mapping[str, str], reasons: Mapping[str, str]
+    ) -> None:
+        super().__init__(message, hint=hint)
+        self.descriptions = descriptions
+        self.reasons = reasons
+
+    def to_json(self) -> dict[str, str | int]:
+        """Return the error with the `kind` by which scripts know it."""
+        return {**super().to_json(), "kind": InputError.__name__}
+
+
+@dataclass(slots=True)
+class PlanProposal:
+    """The lost HSM, and the inputs and warnings of its plan, as far as they are known.
+
+    Attributes:
+        given: the inputs that the user gave.
+        began: when the loss began, as UTC text; empty if unknown.
+        subscription: the subscription of the sign-in.
+        known_id: the resource id of the lost HSM from the user or an inventory, if any.
+        command_line: the arguments that the user typed, for hints that repeat them.
+        found_inputs: the inputs that were found, or that the user gave when asked.
+        sources: for each of these inputs, where it comes from.
+        unclear: for an input that was not found, the reason, if it is known.
+        warnings: what the user should know about the inputs.
+        began_by_ms: if the user's `began` is later than Azure or the probe shows the loss, the
+            earlier of those times.
+    """
+
+    lost: LostHsm
+    given: Mapping[str, Json]
+    began: str = ""
+    subscription: str = ""
+    known_id: str = ""
+    command_line: Sequence[str] = ()
+    found_inputs: dict[str, Json] = field(default_factory=dict)
+    sources: dict[str, str] = field(default_factory=dict)
+    unclear: dict[str, str] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+    began_by_ms: int | None = None
+
+    @property
+    def began_ms(self) -> int | None:
+        """When the loss began; None if unknown."""
+        return instant_ms(self.began)
+
+    @property
+    def may_have_begun_earlier(self) -> bool:
+        """Whether `began` is too late, or only when SQL lost its key or a replacement was made."""
+        if self.began_by_ms is not None:
+            return True
+        lost = self.lost
+        logged_deletion = lost.deletion.at if lost.deletion else ""
+        deletions = (logged_deletion, lost.deleted.deletion_date if lost.deleted else "")
+
+        def has_start(times: Iterable[str]) -> bool:
+            return self.began in {utc_seconds(ms) for ms in map(instant_ms, times) if ms}
+
+        return has_start((lost.key_lost, lost.replaced_at)) and not has_start(deletions)
+
+    @property
+    def hsm_id(self) -> str:
+        """The resource id of the lost HSM; empty if unknown."""
+        return self.lost.resource_id or self.known_id
+
+    @property
+    def hsm_subscription(self) -> str:
+        """The subscription of the lost HSM; empty if unknown."""
+        return part_of_id(self.hsm_id, "subscriptions")
+
+    @property
+    def names_target(self) -> bool:
+        """Whether the user named the HSM to create or to reuse."""
+        return not self.given.keys().isdisjoint(("adopt", CANDIDATE, "target_hsm"))
+
+    def retry(self, *more: str, without: Sequence[str] = ()) -> str:
+        """Return the `recover` command that the user typed, for this HSM, to show in a hint.
+
+        The arguments in `more` are appended, and the options in `without` are left out.
+        """
+        return retry_command(self.command_line, self.lost.name, *more, without=without)
+
+    def retry_with(self, option: RecoveryOption) -> str:
+        """Return the `recover` command that plans a recovery option."""
+        if option.candidate and CANDIDATE not in self.given:
+            return self.retry("--input", f"{CANDIDATE}={option.candidate_id}", without=["--way"])
+        arguments = ["--way", option.runbook]
+        if option.keeps_name and not self.names_target:
+            arguments += ["--input", f"target_hsm={self.lost.name}"]
+        return self.retry(*arguments)
+
+    def add(self, name: str, value: Json, source: str) -> None:
+        """Set an input and note its source, unless the input is known or the value is falsy."""
+        if value and not self.has(name):
+            self.found_inputs[name] = value
+            self.sources[name] = source
+
+    def replace(self, name: str, value: Json, source: str) -> None:
+        """Set an input and note its source, even if it was already found elsewhere."""
+        self.found_inputs[name] = value
+        self.sources[name] = source
+
+    def has(self, name: str) -> bool:
+        """Whether an input is known."""
+        return name in self.given or name in self.found_inputs
+
+    def note_unread(self, reasons: Sequence[str]) -> None:
+        """Add one warning that lists the reasons of failed reads, if there are any."""
+        if reasons:
+            self.warnings.append(
+                f"Not everything could be read: {format_names(list(dict.fromkeys(reasons)))}"
+            )
+
+    def text(self, name: str) -> str:
+        """Return an input as text; empty if it is not known."""
+        return str(self.given.get(name) or self.found_inputs.get(name) or "")
+
+
+def fill_existing_hsm(proposal: PlanProposal, documents: RecoveryDocuments) -> None:
+    """Fill in the inputs of an undelete or a triage, which keep the HSM: its name is enough."""
+    source = "its databases can't use their key" if proposal.lost.needs_triage else "the lost HSM"
+    proposal.add("hsm", proposal.lost.name, source)
+    _add_inventory(proposal, documents, proposal.began_ms)
+    if proposal.lost.deleted:  # for the backup at the end of the run
+        proposal.add("container_url", documents.container_url, documents.container_source)
+
+
+def fill_surviving_hsm(
+    proposal: PlanProposal, documents: RecoveryDocuments, hsm: HsmResource
+) -> None:
+    """Fill in the inputs of `mhsm-region-failover` for an HSM that serves from its other region."""
+    proposal.add("region", proposal.lost.lost_region, "your word")
+    proposal.add("source_hsm", hsm.name, "it works in its other region")
+    proposal.add("resource_group", hsm.resource_group, "the same as the HSM's")
+    _add_inventory(proposal, documents, proposal.began_ms)
+    # For the backups that the run takes.
+    proposal.add("container_url", *_find_known_container(proposal, documents))
+    if proposal.has("container_url") and not hsm.identities:
+        proposal.add("storage_sas", USER_DELEGATION, "the HSM has no managed identity")
+
+
+def fill_takeover(
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    standby: HsmResource,
+    *,
+    leaves_region: bool,
+) -> None:
+    """Fill in the inputs of `mhsm-standby-takeover`.
+
+    Parameters:
+        leaves_region: whether instances in the lost HSM's region are lost, too.
+    """
+    lost = proposal.lost
+    _add_standby(proposal, standby)
+    _add_inventory(proposal, documents, proposal.began_ms)
+    # For the backup at the end of the run.
+    proposal.add(
+        "container_url", _find_known_container(proposal, documents)[0], "its backups are there"
+    )
+    if proposal.has("container_url") and not standby.identities:
+        proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
+    if lost.listed:  # Azure still lists it, so the user has confirmed that it is lost
+        proposal.add("written_off", lost.name, "your word")
+    if leaves_region and lost.listed:
+        proposal.add("written_off_instances", list(lost.local_instances), "your word")
+        proposal.add("write_off_reason", f"{lost.listed.location} is lost", "your word")
+
+
+def fill_catch_up(
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    standby: HsmResource,
+    read_restore: ReadRestoreOptions,
+) -> None:
+    """Fill in the inputs of `mhsm-standby-catch-up`, which restores a backup into the standby.
+
+    Raises:
+        InputError: there are backups, but each is from after the loss or truncated.
+    """
+    _add_standby(proposal, standby)
+    restore = _add_container(proposal, documents, read_restore)
+    if not proposal.has("storage_sas"):  # the standby can use only an identity that it has
+        # Prefer the one that is known to have access to the container.
+        with_access = [
+            identity
+            for identity in standby.identities
+            if is_same_id(identity, restore.storage_identity)
+        ]
+        identity = next(iter(with_access or standby.identities), "")
+        proposal.add("storage_identity", identity, "the standby has it")
+    if not proposal.has("storage_identity"):
+        proposal.add("storage_sas", USER_DELEGATION, "the standby has no managed identity")
+    _add_backup_and_inventory(proposal, documents, restore)
+    proposal.warnings.append(
+        "This plan only restores the backup into the standby. If you start it with run, plan the"
+        f" takeover afterwards: {proposal.retry(without=['--way'])}"
+    )
+
+
+def _add_standby(proposal: PlanProposal, standby: HsmResource) -> None:
+    proposal.add("source_hsm", proposal.lost.name, "the lost HSM")
+    proposal.add("standby_hsm", standby.name, "according to its tags")
+    proposal.add("resource_group", standby.resource_group, "the same as the standby's")
+
+
+def _find_known_container(proposal: PlanProposal, documents: RecoveryDocuments) -> tuple[str, str]:
+    """Return the backup container's URL, and where that is recorded; both are empty if nowhere."""
+    newest = choose_inventory(documents.inventories, None, proposal.began_ms)
+    if documents.container_url:
+        return documents.container_url, documents.container_source
+    if newest and newest.containers:
+        return newest.containers[-1], "the inventory"
+    return "", ""
+
+
+def _read_restore_options(
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
+) -> RestoreOptions:
+    """Find the backups, an identity that can access them, and a free name for a new HSM.
+
+    If the container refuses this machine, the backups are those that inventories and runs record.
+    """
+    newest = choose_inventory(documents.inventories, None, proposal.began_ms)
+    recorded_identities = (newest.hsm if newest else {}).get("identities") or ()
+    assigned_identities: list[str] = []
+    for hsm in (proposal.lost.listed, proposal.lost.standby):
+        if hsm:
+            assigned_identities += hsm.identities
+    container = proposal.text("container_url") or _find_known_container(proposal, documents)[0]
+    identities = dict.fromkeys([*documents.identities, *recorded_identities, *assigned_identities])
+    restore = read_restore(container, tuple(identities))
+    if restore.is_listed:
+        return restore
+    return replace(restore, backups=documents.recorded_backups(restore.container_url))
+
+
+def _add_container(
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
+) -> RestoreOptions:
+    """Set the input `container_url`, and return the backups and what else was found in Azure.
+
+    At a storage account's secondary endpoint the container is read-only. `target_container_url` is
+    then set, if possible, to another container for the run's own backups.
+    """
+    restore = _read_restore_options(proposal, documents, read_restore)
+    proposal.note_unread(restore.unread)
+    if restore.why_no_backup:
+        proposal.unclear["container_url"] = restore.why_no_backup
+    elif restore.under_lost_key:
+        urls = [f"{backup.container_url}/{backup.folder}" for backup in restore.under_lost_key]
+        proposal.warnings.append(
+            "These backups aren't used, even if they are newer, because they are encrypted with a"
+            f" key of the lost HSM: {format_names(urls)}"
+        )
+    if is_secondary(restore.container_url) and not proposal.has("container_url"):
+        proposal.add("container_url", restore.container_url, "the primary endpoint doesn't respond")
+        proposal.warnings.append(
+            "The backups are read from the storage account's secondary endpoint. Replication is"
+            " asynchronous, so the newest backup may be missing or incomplete there"
+        )
+    if is_secondary(proposal.text("container_url")):
+        _add_writable_container(proposal, "target_container_url", restore.writable)
+    proposal.add("container_url", *_find_known_container(proposal, documents))
+    proposal.add("container_url", restore.container_url, "it has backups of the HSM")
+    return restore
+
+
+def _add_writable_container(proposal: PlanProposal, name: str, containers: Sequence[str]) -> None:
+    """Set the input `name` to the only container. If there are several, list them in `unclear`."""
+    if len(containers) == 1:
+        proposal.add(name, containers[0], "the only other container of that name that responds")
+    elif containers:
+        proposal.unclear[name] = (
+            f"these have the name of the backups' container: {format_names(containers)}"
+        )
+
+
+def replace_lost_container(
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
+) -> None:
+    """Choose another container for the run's backups if the known one is now read-only.
+
+    That is so if only its account's secondary endpoint responds. Without exactly one replacement,
+    the container stays, with a warning. A container that the user named is never replaced.
+    """
+    if "container_url" not in proposal.found_inputs:
+        return
+    restore = _read_restore_options(proposal, documents, read_restore)
+    if not is_secondary(restore.container_url):
+        return
+    lost_container = proposal.found_inputs.pop("container_url")
+    _add_writable_container(proposal, "container_url", restore.writable)
+    if not proposal.has("container_url"):  # a takeover must not wait for an answer
+        proposal.found_inputs["container_url"] = lost_container
+        proposal.warnings.append(
+            f"{lost_container} doesn't respond, so the backup at the end of the run will fail."
+            " To avoid that, add --input container_url=URL with a container in another region"
+        )
+
+
+def backup_to_restore(
+    proposal: PlanProposal, documents: RecoveryDocuments, read_restore: ReadRestoreOptions
+) -> Backup | None:
+    """Return the backup that a plan would restore; None if no usable one was found.
+
+    A folder that the user named is returned even if the container doesn't list it.
+    """
+    backups = _read_restore_options(proposal, documents, read_restore).backups
+    if named_folder := _named_folder(proposal):
+        unlisted = Backup(named_folder, folder_time_ms(named_folder) or 0, 0, 0)
+        return next((backup for backup in backups if backup.folder == named_folder), unlisted)
+    return choose_backup(backups, proposal.began_ms).backup
+
+
+def _named_folder(proposal: PlanProposal) -> str:
+    """Return the backup folder that the input `backup` names; empty for `latest` or no input."""
+    folder = backup_folder(proposal.text("backup"))
+    return folder if folder_time_ms(folder) else ""
+
+
+def _add_backup_and_inventory(
+    proposal: PlanProposal, documents: RecoveryDocuments, restore: RestoreOptions
+) -> None:
+    """Add the backup and the inventory nearest to it, and warn of each doubt about the backup.
+
+    Raises:
+        InputError: there are backups, but each is from after the loss or truncated.
+    """
+    name = proposal.lost.name
+    backup = _add_backup(proposal, restore.backups)
+    if proposal.lost.is_replaced and not (proposal.lost.namesake or "backup" in proposal.given):
+        proposal.warnings.append(f"Any later backups of the HSM that replaced {name} are not used")
+    if backup is None:
+        if not (restore.is_listed or proposal.has("backup")):
+            proposal.unclear["backup"] = (
+                f"this machine can't list {restore.container_url}, so the newest backup is unknown."
+                f" Its folder is named {folder_form(name)}; the log of the backup job has it"
+            )
+        documents.add_from_kit(proposal.began_ms, None)
+        _add_inventory(proposal, documents, None)
+        return
+    if restore.doubt and "backup" not in proposal.given:
+        proposal.warnings.append(
+            ". ".join(empty_backup_warning(name, backup.folder, restore.doubt))
+        )
+        if "backup" in proposal.sources:
+            proposal.sources["backup"] = "MAY BE EMPTY, see the warning below"
+    documents.add_from_kit(proposal.began_ms, backup.began_ms)
+    inventories_ms = [inventory.taken_ms for inventory in documents.inventories]
+    if may_be_incomplete(backup, proposal.began_ms, inventories_ms):
+        proposal.warnings.append(
+            f"{backup.folder} was written until the last minutes before the loss, which may have"
+            " cut it off. Check that its job succeeded; if not, add --input backup=OLDER_FOLDER"
+        )
+    if folder_time_ms(backup.folder) and not is_folder_of(name, backup.folder):
+        proposal.warnings.append(
+            f"{backup.folder} is a backup of a predecessor of {name}. Keys and role assignments"
+            f" that were created on {name} are not in it"
+        )
+    _add_inventory(proposal, documents, backup.began_ms)
+
+
+def fill_candidate(proposal: PlanProposal, hsm: HsmResource) -> None:
+    """Fill in the inputs that name the HSM on which a rebuild continues."""
+    proposal.add(CANDIDATE, hsm.id, "somebody else has begun the rebuild there")
+    proposal.add("target_hsm", hsm.name, "the same as the existing new HSM's")
+    proposal.add(
+        "resource_group",
+        _group_in(hsm.id, proposal.subscription),
+        "the same as the existing new HSM's",
+    )
+    proposal.add("location", region_key(hsm.location), "the same as the existing new HSM's")
+
+
+def fill_restored_candidate(proposal: PlanProposal, documents: RecoveryDocuments) -> None:
+    """Choose the last inventory from before the loss, because no backup will be restored."""
+    _add_inventory(proposal, documents, None)
+
+
+def _group_in(resource_id: str, subscription: str) -> str:
+    """Return a resource's group: by its name if it is in `subscription`, and else by its id."""
+    if is_same_id(part_of_id(resource_id, "subscriptions"), subscription):
+        return part_of_id(resource_id, "resourceGroups")
+    return group_of(resource_id)
+
+
+def fill_rebuild(
+    proposal: PlanProposal,
+    documents: RecoveryDocuments,
+    questions: Questions,
+    read_restore: ReadRestoreOptions,
+    *,
+    leaves_region: bool = False,
+) -> None:
+    """Fill in the inputs of `mhsm-full-recovery`, or of `mhsm-region-failover`.
+
+    Parameters:
+        leaves_region: whether the instances in the HSM's region are lost, too, and fail over.
+
+    Raises:
+        InputError: there are backups, but each is from after the loss or truncated.
+    """
+    lost = proposal.lost
+    proposal.add("source_hsm", lost.name, "the lost HSM")
+    # The input `adopt` names a cancelled run whose new HSM is reused.
+    adopted = documents.cancelled_inputs(proposal.text("adopt"))
+    for name in _ADOPTED_INPUTS:
+        proposal.add(name, adopted.get(name), "that of the run whose HSM is used")
+    _add_domain(proposal, documents, can_ask=questions.can_ask)
+    newest = choose_inventory(documents.inventories, None, proposal.began_ms)
+    recorded_hsm = newest.hsm if newest else {}
+    restore = _add_container(proposal, documents, read_restore)
+    proposal.add("target_hsm", restore.target_hsm, "a free name")
+    if not proposal.has("storage_sas"):
+        if restore.is_identity_confirmed:
+            reason = "it may write to the container"
+        else:
+            reason = "the first known identity; its role on the container couldn't be confirmed"
+        proposal.add("storage_identity", restore.storage_identity, reason)
+    if not proposal.has("storage_identity"):
+        proposal.add("storage_sas", USER_DELEGATION, "no identity was found that may write there")
+    _add_backup_and_inventory(proposal, documents, restore)
+
+    # Where the new HSM is created.
+    if not lost.why_unknown:  # no HSM can be created in a subscription that can't be read
+        group = _group_in(proposal.hsm_id, proposal.subscription)
+        group = group or str(recorded_hsm.get("resource_group") or "")
+        proposal.add("resource_group", group, "the same as the lost HSM's")
+    if lost.listed is None:
+        proposal.add(
+            "location", str(recorded_hsm.get("location") or ""), "the same as the lost HSM's"
+        )
+        return
+
+    # Azure still lists the HSM, so its region is lost, and the new HSM needs another one.
+    lost_region = lost.listed.location
+    proposal.add("location", lost.next_region, "instances that use the HSM are there")
+    if leaves_region:
+        proposal.add("region", lost_region, "your word")
+        return
+    proposal.add("written_off", lost.name, "your word")
+    # Without `adopt`, the user was asked before the recovery options were compared.
+    is_decided = not proposal.has("adopt") or proposal.has("written_off_instances")
+    if is_decided or not lost.local_instances:
+        return
+    if questions.are_lost_too(lost_region, lost.local_instances):
+        proposal.add("written_off_instances", list(lost.local_instances), "your word")
+        proposal.add("write_off_reason", f"{lost_region} is lost", "your word")
+
+
+def _add_domain(proposal: PlanProposal, documents: RecoveryDocuments, *, can_ask: bool) -> None:
+    """Set the input `sd_file` to the HSM's security domain file, or note why that is unclear."""
+    name = proposal.lost.name
+    newest = choose_inventory(documents.inventories, None, proposal.began_ms)
+    domain = choose_domain(documents.domains, newest, name, can_ask=can_ask)
+    if domain is None:
+        proposal.unclear["sd_file"] = documents.explain_missing_domain(newest)
+        return
+    if domain.is_description:
+        source = "its public description (the custodians bring the file)"
+    elif newest and domain.sha256 == newest.domain.get("sha256"):
+        source = "the one that the inventory records"
+    else:
+        source = f"not confirmed to belong to {name}"
+    proposal.add("sd_file", domain.path, f"{source}; needs {domain.required} custodians")
+
+
+def report_unusable(documents: RecoveryDocuments, questions: Questions) -> None:
+    """Report damaged files once: they may explain why the next question is asked."""
+    if documents.unusable and questions.report_unusable(documents.unusable):
+        documents.unusable.clear()
+
+
+def _add_inventory(
+    proposal: PlanProposal, documents: RecoveryDocuments, near_ms: int | None
+) -> None:
+    """Set the input `inventory` to the one nearest to `near_ms`, or to the newest if that is None.
+
+    Inventories from before the loss are preferred. Without any inventory, nothing is set.
+    """
+    inventory = choose_inventory(documents.inventories, near_ms, proposal.began_ms)
+    if inventory is None:
+        return
+    when = (
+        utc_seconds(inventory.taken_ms) if inventory.taken_ms else "at a time that it does not say"
+    )
+    remark = ", with some older values" if inventory.has_kept_values else ""
+    proposal.add("inventory", inventory.path, f"taken {when}{remark}")
+
+
+def _add_backup(proposal: PlanProposal, backups: Sequence[Backup]) -> Backup | None:
+    """Add the newest backup from before the loss, unless one is named. Warn of rejected backups.
+
+    Returns:
+        The backup; None if there are no backups, or the named one isn't among them.
+
+    Raises:
+        InputError: every backup is too late or truncated.
+    """
+    if proposal.has("backup"):
+        folder = backup_folder(proposal.text("backup"))
+        named_ms = folder_time_ms(folder)
+        if newer := [
+            backup.folder for backup in backups if named_ms and backup.began_ms > named_ms
+        ]:
+            warning = f"Later backups are not used, because you named {folder}"
+            proposal.warnings.insert(0, f"{warning}: {format_names(newer)}")
+        return next((backup for backup in backups if backup.folder == folder), None)
+    choice = choose_backup(backups, proposal.began_ms)
+    chosen = choice.backup
+    later = [backup.folder for backup in choice.later]
+    truncated = [backup.folder for backup in choice.truncated]
+    if chosen is None and backups:
+        raise InputError(
+            f"no whole backup of {proposal.lost.name} was finished before the loss began"
+            f" ({proposal.began or 'unknown'}): {format_names([*later, *truncated])}",
+            hint="If one of them is to be taken: "
+            + proposal.retry("--input", f"backup={backups[0].folder}"),
+        ).with_traits(Trait.NO_EARLIER_BACKUP)
+    if chosen is None:
+        return None
+    if later:
+        proposal.warnings.insert(
+            0,
+            f"Later backups are not used, because they ended after the loss ({proposal.began}):"
+            f" {format_names(later)}. To restore one, add --input backup=FOLDER",
+        )
+    if truncated:
+        proposal.warnings.append(
+            "Not used, because they are much smaller than earlier backups:"
+            f" {format_names(truncated)}"
+        )
+    if not chosen.is_listed:
+        proposal.add("backup", chosen.folder, "the newest that an inventory or a run records")
+        proposal.warnings.append(
+            "The container was not listed: the storage account's firewall refuses this machine."
+            f" It may have a newer backup than {chosen.folder}"
+        )
+    if proposal.began:
+        source = f"the newest before the loss; last written {utc_seconds(chosen.ended_ms)}"
+        proposal.add("backup", chosen.folder, source)
+    else:
+        proposal.warnings.append(
+            "The time of the loss is unknown: the newest backup is used, even if keys were deleted"
+            " or changed before it"
+        )
+    return chosen
+
+
+def require_inputs(
+    proposal: PlanProposal, runbook: Runbook, *, can_ask: bool, leaves_region: bool = False
+) -> None:
+    """Check that each input that the runbook needs is known.
+
+    Parameters:
+        leaves_region: the instances in the HSM's region are lost, too. The HSM is then rebuilt, so
+            the inputs of a rebuild are required.
+
+    Raises:
+        InputsMissing: inputs are still missing; the message lists all of them.
+    """
+
+    def is_needed(spec: InputSpec) -> bool:
+        if not (spec.optional or spec.has_default or proposal.has(spec.means)):
+            return True
+        if leaves_region and spec.name in _REBUILD_INPUTS:
+            return True  # they are optional only if the HSM survives in a second region
+        if spec.name == "backup":  # a script gets the planner's error
+            return can_ask and "backup" in proposal.unclear
+        # The run can't write its own backups to a secondary endpoint.
+        return spec.name == "target_container_url" and is_secondary(proposal.text("container_url"))
+
+    needed = [spec for spec in runbook.inputs.values() if is_needed(spec)]
+    missing = {spec.name: spec.description for spec in needed if not proposal.has(spec.name)}
+    if not (proposal.began or can_ask):
+        missing["incident_at"] = (
+            "when the loss began, in UTC. The activity log doesn't show it; its entries can take"
+            " 20 minutes. If it is unknown, give now: the auto-heal deadline is then an upper bound"
+        )
+    if missing:
+        raise _missing_inputs_error(proposal, missing)
+
+
+def _missing_inputs_error(proposal: PlanProposal, descriptions: Mapping[str, str]) -> InputsMissing:
+    """Return the error that lists the missing inputs and the warnings, with a retry command."""
+    details = ""
+    arguments = []
+    if any(name in descriptions for name in _FILE_INPUTS):
+        arguments += ["--files", "FOLDER"]
+    for name, description in descriptions.items():
+        details += f"\n  {name}: {description}"
+        if name in proposal.unclear:
+            details += f" ({proposal.unclear[name]})"
+        if name not in _FILE_INPUTS:
+            arguments += ["--input", f"{name}=VALUE"]
+    details += "".join(f"\n⚠ {one_line(warning)}" for warning in proposal.warnings)
+    not_recorded = f"neither Azure nor an inventory of {proposal.lost.name} gives the"
+    reasons = {
+        name: proposal.unclear.get(name) or f"{not_recorded} {name}" for name in descriptions
+    }
+    return InputsMissing(
+        f"planning the recovery of {proposal.lost.name}: nothing was changed; these inputs were"
+        f" found nowhere:{details}",
+        proposal.retry(*arguments),
+        descriptions,
+        reasons,
+    )

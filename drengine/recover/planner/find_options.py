@@ -1,0 +1,738 @@
+"""The main path of `recover`: assess what is lost, find the recovery options, and choose one.
+
+The command then shows the result, and `plan_request` prepares the plan of the chosen option.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from drengine.common.addresses import hsm_name
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import InputError
+from drengine.common.ids import is_same_id
+from drengine.common.text import strip_quotes
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.candidate_hsm import CANDIDATE
+from drengine.estate.hsm.lineage import Lineage, lineage_of_tags
+from drengine.estate.inventory import Inventory
+from drengine.estate.recovery.follow_up import ACCEPT_MISSING
+from drengine.host.connect import SignedIn
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.host.runbooks.library import Document
+from drengine.host.sign_in import SignIn
+from drengine.kit.kit import Kit
+from drengine.kit.results import read_durations
+from drengine.kit.runbooks import Runbooks
+from drengine.kit.unsigned_recoveries import serving_here, unsigned_successors
+from drengine.recover.planner.candidates import CandidateSearch, may_need_rebuild, with_candidates
+from drengine.recover.planner.cases import Case, Offer, Present, decide_offer
+from drengine.recover.planner.compare_options import (
+    AssessedLoss,
+    OptionOutcome,
+    UserSearch,
+    compare_options,
+    find_conditions,
+    named_option,
+    predict_outcomes,
+    propose_option,
+    rank_options,
+    with_inherited_standby,
+)
+from drengine.recover.planner.directions import DirectionNeeded
+from drengine.recover.planner.fill_inputs import PlanProposal, report_unusable
+from drengine.recover.planner.find_documents import RecoveryDocuments
+from drengine.recover.planner.found_loss import describe_found_loss
+from drengine.recover.planner.from_kit import add_documents, set_aside_unseen_replacement
+from drengine.recover.planner.lost_region import (
+    RegionLoss,
+    confirm_lost_instances,
+    confirm_lost_region,
+    confirm_write_off,
+    read_region_loss,
+)
+from drengine.recover.planner.open_incidents import (
+    find_unknown_hsms,
+    list_unfinished_rebuilds,
+    refuse_rebuild_after_switch,
+    with_empty_rebuild,
+    with_open_incidents,
+)
+from drengine.recover.planner.options import (
+    REBUILD,
+    AzureState,
+    RecoveryOption,
+    lost_hsm,
+    lost_hsm_candidates,
+    with_old_name,
+)
+from drengine.recover.planner.questions import (
+    YOUR_ANSWER,
+    Questions,
+    check_backup,
+    check_region,
+    check_values,
+    retry_command,
+)
+from drengine.recover.planner.read_azure import read_loss, with_key_validations
+from drengine.recover.planner.reader import AzureReader, EarlierReads
+from drengine.recover.planner.restore_options import RestoreOptions
+from drengine.recover.planner.safeguards import (
+    candidate_warnings,
+    earlier_recovery_warnings,
+    left_over_database_warnings,
+    old_name_warnings,
+    other_machine_warnings,
+    refuse_mistyped_name,
+    refuse_second_rebuild,
+    refuse_without_safe_option,
+    require_choice,
+    stranded_warnings,
+    unfinished_run_warnings,
+    unsigned_source_warnings,
+)
+from drengine.recover.planner.time_of_loss import LossTime, date_loss, with_proof_of_health
+from drengine.recover.planner.unknown_hsms import UnknownHsm
+from drengine.runbook.types.findings import format_names
+from drengine.runbook.types.known_inputs import KNOWN_INPUTS
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import KnownRun
+from drengine.runs.plans.choose_inventory import ChosenInventory, choose_inventory
+from drengine.runs.plans.from_kit import kit_for_hsm
+from drengine.runs.plans.incident_time import parse_incident_time
+from drengine.runs.plans.unsigned_changes import unsigned_recovery_warnings
+
+_NOW: Final = "now"
+_STORAGE_ADDRESSES: Final = ("container_url", "target_container_url", "backup")
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverRequest:
+    """What the user knows and wants.
+
+    Attributes:
+        hsm: a name, URL or resource id; if empty, the kit's HSM, or else all subscriptions are
+            searched.
+        way: the value of `--way`, the runbook of the recovery option to plan; if empty, the best
+            option is chosen.
+        files: files and folders to search for inventories and security domains.
+        nearby: the folders to search if the user named none. With a kit, only its security domain
+            is taken from them.
+        inputs: these replace the inputs that would be found.
+        kit: the kit, which must stay open until `plan_request` has returned.
+        use_shipped: ignore the kit's own runbooks.
+        way_file: the name of a shipped runbook -> the file that the user gave in its place.
+        keeps_name: the user chose the rebuild under the old name from the numbered options.
+        candidate: the resource id of the candidate that the user chose from the numbered options.
+        is_attended: a person sees the options first, so the best one is planned even if a script
+            might not expect it.
+        switches_consumers: set the input `switch_consumers`, which can add a gate.
+        answered, answered_files: those of `inputs` and `files` that were typed at a question.
+    """
+
+    hsm: str = ""
+    way: str = ""
+    files: Sequence[Path] = ()
+    run_class: RunClass = RunClass.INCIDENT
+    inputs: JsonObject = field(default_factory=dict)
+    kit: Kit | None = None
+    use_shipped: bool = False
+    way_file: Mapping[str, Document] = field(default_factory=dict)
+    keeps_name: bool = False
+    is_attended: bool = False
+    switches_consumers: bool = False
+    nearby: Sequence[Path] = ()
+    candidate: str = ""
+    answered: Mapping[str, str] = field(default_factory=dict)
+    answered_files: Sequence[Path] = ()
+
+    @property
+    def answers_as_flags(self) -> list[str]:
+        """The arguments that give the same answers, for a command that is to be run again."""
+        flags = []
+        for path in self.answered_files:
+            flags += ["--files", str(path)]
+        for name, value in self.answered.items():
+            flags += ["--input", f"{name}={value}"]
+        return flags
+
+    def runbooks(self) -> Runbooks:
+        """Return the lookup of the runbooks to use."""
+        return Runbooks(None if self.use_shipped else self.kit, self.way_file)
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverySituation:
+    """The lost HSM and its recovery options. `plan_request` completes the chosen option's inputs.
+
+    Attributes:
+        proposal: the HSM, when the loss began, and the inputs and warnings so far.
+        outcomes: what to expect from every option, possible or not, the quickest first.
+        already_recovered: warnings that the HSM was already recovered.
+        is_region_lost: the user confirmed that the instances in the HSM's region are lost, too.
+        restore_options: by container URL, as far as the comparison read them.
+        kit: the request's kit, if it protects this HSM.
+        consumers: the resources that use the HSM's keys, except managed instances.
+        switches_consumers: whether to set the input `switch_consumers`, which can add a gate.
+    """
+
+    proposal: PlanProposal
+    outcomes: Sequence[OptionOutcome]
+    chosen: RecoveryOption
+    users: UserSearch
+    already_recovered: Sequence[str]
+    run_class: RunClass
+    is_region_lost: bool
+    azure: AzureState
+    documents: RecoveryDocuments
+    restore_options: Mapping[str, RestoreOptions]
+    now_ms: int
+    kit: Kit | None = None
+    runbooks: Runbooks = field(default_factory=Runbooks)
+    consumers: Sequence[Consumer] = ()
+    switches_consumers: bool = False
+
+    @property
+    def possible(self) -> list[OptionOutcome]:
+        """The outcomes of the recovery options that can be chosen, the best first."""
+        return rank_options(self.outcomes)
+
+    @property
+    def number(self) -> int:
+        """The position of the chosen option in `possible`, from 1."""
+        return [outcome.option for outcome in self.possible].index(self.chosen) + 1
+
+    @property
+    def expected(self) -> OptionOutcome:
+        """The outcome of the chosen option."""
+        return self.possible[self.number - 1]
+
+
+def find_options(
+    home: Home,
+    request: RecoverRequest,
+    sign_in: SignIn,
+    questions: Questions,
+    reporter: Reporter = SILENT,
+    read_probe_ms: Callable[[str], int | None] | None = None,
+    read_healthy_ms: Callable[[str, Inventory], int] = lambda *_: 0,
+    *,
+    reads: EarlierReads | None = None,
+) -> RecoverySituation:
+    """Assess what is lost, find the recovery options, and choose the one to plan.
+
+    `read_probe_ms` returns when a probe on this machine reported the loss of an HSM, if one has.
+    `read_healthy_ms` returns when one last found its keys usable, or 0.
+
+    Nothing is changed in Azure. The caller shows the result, and passes it to `plan_request`.
+
+    Raises:
+        InputError: the HSM is not known, an input is invalid, or the named option is not possible.
+        GuardError: there is nothing to recover, or no option is safe without the user's decision.
+    """
+    reader = AzureReader(home, sign_in, reporter)
+    now_ms = home.clock().now_ms()
+    reads = reads or EarlierReads()
+    run_class = request.run_class
+    runbooks = request.runbooks()
+    values = _check_inputs(request, runbooks, now_ms)
+    written_off = values.get("written_off_instances") or []
+    # Azure is read with the parsed values: a pasted URL may end with a folder or a SAS.
+    parsed = {name: values[name] for name in (*_STORAGE_ADDRESSES, "location") if name in values}
+    inputs = {**request.inputs, **parsed}
+
+    # Step 1: assess what is lost. First, which HSM is it, and what is recorded about it?
+    name, resource_id = identify_hsm(reader, request, questions)
+    kit = kit_for_hsm(request.kit, name)
+    if not kit:
+        runbooks = replace(runbooks, kit=None)
+    documents = _find_documents(home, request, name, kit)
+    report_unusable(documents, questions)
+    newest = choose_inventory(documents.inventories, None, None)
+    inventory = newest.read() if newest else {}
+    resource_id = resource_id or _recorded_id(name, newest, kit)
+
+    # What does Azure show, and do the user's inputs fit that?
+    read_state = partial(
+        _read_loss,
+        reader,
+        name,
+        now_ms,
+        kit,
+        resource_id,
+        inventory,
+        written_off,
+        documents.lineage,
+        documents.attempts,
+    )
+    azure = reads.read_loss((name, resource_id, inventory, documents.lineage), read_state)
+    azure = with_proof_of_health(azure, name, inventory, read_healthy_ms(name, inventory))
+    azure = with_empty_rebuild(azure, name, documents.attempts)
+    azure = _confirm_replacement(azure, inputs)
+    azure = _find_candidates(reader, azure, request, documents, inventory, kit)
+    if azure.replacement and not azure.replacement.is_rebuild:
+        documents.lineage |= azure.replacement.lineage  # this sets its backups aside
+    lost = lost_hsm(azure, name)
+    documents.lineage |= lineage_of_tags(name, lost.listed.tags if lost.listed else {})
+    check_region(inputs, azure)
+    check_backup(inputs, lost.name, documents.lineage, azure.relatives)
+    proposal = PlanProposal(
+        lost,
+        inputs,
+        subscription=azure.where.subscription,
+        known_id=resource_id,
+        command_line=[*(reporter.command_line() or ["recover"]), *request.answers_as_flags],
+    )
+    refuse_mistyped_name(reader, azure, proposal, documents)
+    if kit:
+        set_aside_unseen_replacement(proposal, documents, inventory)
+
+    # Only a person can decide that an HSM or an instance that Azure still lists is lost.
+    is_written_off = confirm_write_off(lost, inputs, questions)
+    is_region_lost = is_written_off and confirm_lost_instances(lost, inputs, questions)
+    if is_region_lost:
+        written_off = lost.local_instances
+    loss = AssessedLoss(azure, proposal, documents, inventory, written_off, run_class, now_ms)
+
+    # Step 2: find the recovery options, and stop if none is safe.
+    if is_written_off or not (lost.listed or lost.deleted):
+        proposal.lost = with_inherited_standby(reader, loss)
+    region_loss = None if is_written_off else _confirm_region_loss(reader, loss, questions)
+    present = Present(
+        azure,
+        proposal.lost,
+        run_class,
+        is_written_off=is_written_off,
+        is_region_lost=is_region_lost,
+        region_loss=region_loss,
+        new_name=proposal.text("target_hsm"),
+        command_line=proposal.command_line,
+        inventory=inventory,
+        attempts=[attempt for attempt in documents.attempts if attempt.run_class == run_class],
+    )
+    offer = decide_offer(present)
+    if _needs_key_validation(reader, azure, offer):
+        azure = _validate_keys(reader, name, azure, run_class)
+        proposal.lost = lost = lost_hsm(azure, name)
+        loss = replace(loss, azure=azure)
+        offer = decide_offer(replace(present, azure=azure, lost=lost))
+    if offer.no_restart:  # before anything can end the command, or wait for an answer
+        reporter.warning(f"⚠ {offer.no_restart}.")
+    unknown_hsms = find_unknown_hsms(reader, loss, kit)
+    _show_unknown_hsms(reporter, proposal, unknown_hsms, request)
+    if not offer.options and run_class is RunClass.INCIDENT:
+        offer = with_open_incidents(offer, home, kit, name)
+    if offer.directions and request.is_attended:
+        raise DirectionNeeded(offer.problem, "\n".join(offer.advice), offer.directions)
+    refuse_without_safe_option(proposal, offer, request.way)
+    proposal.warnings += offer.advice
+    proposal.note_unread(azure.unread)
+
+    # The time of the loss decides which backup and which inventory fit.
+    _set_incident_time(proposal, questions, now_ms)
+    _note_earlier_start(proposal, now_ms, read_probe_ms(name) if read_probe_ms else None)
+    documents.add_from_kit(proposal.began_ms)
+
+    # A rebuild under the old name is an option of its own.
+    target = _preset_target(proposal, documents, runbooks)
+    is_available = bool(azure.is_name_available) and not (proposal.names_target or lost.why_unknown)
+    options = with_old_name(offer.options, lost, target, is_available=is_available)
+
+    # Step 3: compare the options by the keys that they restore and by their time, and choose one.
+    restore_cache = reads.backup_cache((proposal.began, *map(inputs.get, _STORAGE_ADDRESSES)))
+    comparison = compare_options(reader, loss, options, request.way, restore_cache)
+    conditions = find_conditions(reader, loss, options)
+    durations = read_durations(kit, name) if kit else {}
+    predicted = predict_outcomes(
+        loss,
+        comparison,
+        conditions,
+        runbooks,
+        durations,
+        switches_consumers=request.switches_consumers,
+    )
+    if request.is_attended and not request.way:
+        require_choice(proposal, predicted, unknown_hsms)
+    chosen = _choose_option(request, loss, predicted, target)
+
+    # Warn of what the chosen option leaves open, and don't recover the same HSM twice.
+    proposal.warnings += candidate_warnings(proposal, options, chosen)
+    proposal.warnings += old_name_warnings(loss, chosen)
+    proposal.warnings += stranded_warnings(loss, chosen)
+    if kit:
+        proposal.warnings += unsigned_source_warnings(documents, newest, resource_id)
+    proposal.warnings += [f"Not usable: {file}" for file in documents.unusable]
+    proposal.warnings += unfinished_run_warnings(azure, proposal, documents, chosen, run_class)
+    proposal.warnings += left_over_database_warnings(azure, name, run_class)
+    if chosen.runbook == REBUILD and not request.way:
+        refuse_second_rebuild(azure, proposal, documents, run_class, chosen)
+        refuse_rebuild_after_switch(loss, kit, chosen)
+    already_recovered: list[str] = []
+    if kit:
+        already_recovered += other_machine_warnings(kit, name)
+        already_recovered += unsigned_recovery_warnings(kit, name)
+    already_recovered += earlier_recovery_warnings(azure, proposal, documents, run_class)
+
+    # Step 4, the plan, is made from this result by `plan_request` and `make_plan`.
+    return RecoverySituation(
+        proposal=proposal,
+        outcomes=predicted,
+        chosen=chosen,
+        users=comparison.user_search,
+        already_recovered=already_recovered,
+        run_class=run_class,
+        is_region_lost=is_region_lost,
+        azure=azure,
+        documents=documents,
+        restore_options=restore_cache,
+        now_ms=now_ms,
+        kit=kit,
+        runbooks=runbooks,
+        consumers=loss.consumers,
+        switches_consumers=request.switches_consumers,
+    )
+
+
+def _check_inputs(request: RecoverRequest, runbooks: Runbooks, now_ms: int) -> Mapping[str, Any]:
+    """Check the user's inputs, and return their parsed values, except those of files.
+
+    Raises:
+        InputError: an input is unknown, or its value is invalid.
+    """
+    inputs = request.inputs
+    # The inputs of a runbook that isn't loaded are unknown, and mustn't block the shipped one.
+    if request.use_shipped or runbooks.errors():
+        standard = (*KNOWN_INPUTS, ACCEPT_MISSING)
+        inputs = {name: value for name, value in inputs.items() if name in standard}
+    return check_values(inputs, now_ms, runbooks)
+
+
+def identify_hsm(
+    reader: AzureReader, request: RecoverRequest, questions: Questions
+) -> tuple[str, str]:
+    """Return the name of the lost HSM, and its resource id if that is already known.
+
+    If neither the request nor the kit names one, Azure is searched, and the user chooses.
+
+    Raises:
+        InputError: no HSM seems to be lost, or the user can't be asked which one is meant.
+    """
+    name, resource_id = named_hsm(request)
+    if name:
+        return name, resource_id
+    azure = reader.search()
+    reasons_by_hsm = lost_hsm_candidates(azure)
+    for rebuilt, reason in list_unfinished_rebuilds(reader.home, azure).items():
+        reasons_by_hsm.setdefault(rebuilt, reason)
+    if not reasons_by_hsm:
+        raise _no_candidate_error(azure)
+    name = questions.which_hsm(reasons_by_hsm)
+    if not name:
+        listed = "".join(f"\n  {hsm}: {reason}" for hsm, reason in reasons_by_hsm.items())
+        raise InputError(
+            f"which HSM is meant? These are lost, or have inaccessible databases:{listed}",
+            hint=retry_command(reader.reporter.command_line(), next(iter(reasons_by_hsm))),
+        )
+    lost = lost_hsm(azure, name)
+    return lost.name, lost.resource_id
+
+
+def named_hsm(request: RecoverRequest) -> tuple[str, str]:
+    """Return the name of the HSM that a request is about, and its resource id.
+
+    The name is the one that the user typed, or else that of the kit's production HSM; it is empty
+    if there is neither. The id is empty unless the user typed one.
+    """
+    inputs = request.inputs
+    typed = strip_quotes(request.hsm or str(inputs.get("source_hsm") or inputs.get("hsm") or ""))
+    if typed:
+        name = hsm_name(typed)
+        is_resource_id = typed.startswith("/") and name != typed
+        return name, typed.rstrip("/") if is_resource_id else ""
+    if request.kit:
+        return serving_here(request.kit).hsm, ""
+    return "", ""
+
+
+def _no_candidate_error(azure: AzureState) -> InputError:
+    """Return the error for a search that has found no lost HSM."""
+    naming_hint = "Or name the HSM: drengine recover --hsm NAME"
+    if unread := list(dict.fromkeys(azure.unread)):
+        return InputError(
+            f"no lost HSM was found, but the search is incomplete: {format_names(unread)}",
+            hint=f"The role Reader on a subscription shows its deleted HSMs, too. {naming_hint}",
+        )
+    return InputError(
+        "no HSM seems to be lost in the subscriptions that you can read: none is deleted,"
+        " each one responds, no database is inaccessible, and no instance uses a key of"
+        " an HSM elsewhere",
+        hint="Azure can take ten minutes to show a loss. Check the tenant: az account show."
+        f" {naming_hint}",
+    )
+
+
+def _find_documents(
+    home: Home, request: RecoverRequest, name: str, kit: Kit | None
+) -> RecoveryDocuments:
+    """Collect the HSM's documents from the inputs, earlier runs, folders and the kit.
+
+    Raises:
+        InputFileError: a file that an input names can't be read, or isn't the expected document.
+        DomainError: a Terraform file that an input names has no security domain for this HSM.
+    """
+    documents = RecoveryDocuments(name)
+    documents.add_named(request.inputs)
+    # The kit has no inventory of an HSM that an unsigned recovery created, so that run's inventory
+    # is used. Gates mark it as unsigned.
+    uses_runs = kit is None or name.lower() in unsigned_successors(kit)
+    with home.open() as store:
+        documents.add_runs(store, with_inventories=uses_runs)
+    if kit is None:
+        documents.add_folders(request.files or request.nearby)
+        return documents
+    if request.files:
+        documents.add_folders(request.files)
+    else:
+        documents.add_domain_files(request.nearby, str(kit.content.domain.get("sha256") or ""))
+    add_documents(kit, documents)
+    return documents
+
+
+def _recorded_id(name: str, inventory: ChosenInventory | None, kit: Kit | None) -> str:
+    """Return the HSM's resource id: the one that an owner signed, else the inventory's."""
+    if kit and kit.config.hsm_name.lower() == name.lower():
+        return kit.config.hsm
+    return str(inventory.hsm.get("id") or "") if inventory else ""
+
+
+def _read_loss(
+    reader: AzureReader,
+    name: str,
+    now_ms: int,
+    kit: Kit | None,
+    resource_id: str,
+    inventory: Inventory,
+    written_off: Sequence[str] = (),
+    lineage: Lineage | None = None,
+    attempts: Sequence[KnownRun] = (),
+) -> AzureState:
+    """Sign in, and read an HSM's state and its consumers, with those that the kit names.
+
+    Raises:
+        AzureError: the HSMs cannot be listed.
+    """
+
+    async def read(session: SignedIn) -> AzureState:
+        return await read_loss(
+            session.cloud,
+            session.identity,
+            name,
+            now_ms,
+            resource_id=resource_id,
+            inventory=inventory,
+            written_off=written_off,
+            lineage=lineage,
+            attempts=attempts,
+            applications=kit.config.consumers if kit else None,
+            sql_servers=kit.config.named_servers if kit else None,
+        )
+
+    return reader.read(name, read, inventory, resource_id)
+
+
+def _confirm_replacement(azure: AzureState, inputs: JsonObject) -> AzureState:
+    """Return the state in which a possible replacement is certain, if the user's inputs say so.
+
+    The runbook's guards get the same inputs, and decide for themselves.
+    """
+    suspect = azure.replacement
+    if suspect is None:
+        return azure
+    if _is_written_off(suspect.name, inputs) or (suspect.is_rebuild and "adopt" in inputs):
+        confirmed = replace(suspect, is_certain=True, is_only_stated=not suspect.is_certain)
+        return replace(azure, replacement=confirmed)
+    return azure
+
+
+def _is_written_off(name: str, inputs: JsonObject) -> bool:
+    return hsm_name(str(inputs.get("written_off") or "")).lower() == name.lower()
+
+
+def _find_candidates(
+    reader: AzureReader,
+    azure: AzureState,
+    request: RecoverRequest,
+    documents: RecoveryDocuments,
+    inventory: Inventory,
+    kit: Kit | None,
+) -> AzureState:
+    """Return the state with the HSMs on which somebody else has begun the rebuild.
+
+    Raises:
+        InputError: the candidate that the user named doesn't exist.
+    """
+    runs = (attempt.run for attempt in documents.attempts)
+    search = CandidateSearch(
+        documents.name,
+        inventory,
+        signed=kit.content.known if kit else (),
+        named=strip_quotes(str(request.inputs.get(CANDIDATE) or "")),
+        incident_ms=instant_ms(request.inputs.get("incident_at")),
+        abandoned_by=[run for run in runs if documents.cancelled_inputs(run).get(CANDIDATE)],
+        is_written_off=_is_written_off(documents.name, request.inputs),
+    )
+    if reader.sign_in.view or "adopt" in request.inputs:  # a what-if, or another HSM is chosen
+        return azure
+    if not (search.named or may_need_rebuild(azure, search)):
+        return azure
+    return reader.read(search.name, lambda session: with_candidates(session.cloud, azure, search))
+
+
+def _show_unknown_hsms(
+    reporter: Reporter, proposal: PlanProposal, hsms: Sequence[UnknownHsm], request: RecoverRequest
+) -> None:
+    """Warn of each HSM before anything can end the command. A script's result has it, too."""
+    for hsm in hsms:
+        advice = hsm.advise(has_kit=request.kit is not None)
+        reporter.warning("\n  ".join([f"⚠ {hsm.describe()}.", *advice]))
+        if not request.is_attended:
+            proposal.warnings.append(hsm.describe())
+
+
+def _needs_key_validation(reader: AzureReader, azure: AzureState, offer: Offer) -> bool:
+    """Whether no runbook would be offered, although an instance may be cut off from the HSM."""
+    if reader.sign_in.view:  # a what-if only reads
+        return False
+    if len(azure.silent_regions) == 1:  # a person must first say whether that region is lost
+        return False
+    if offer.options or offer.case in (Case.ONE_REGION_LOST, Case.POSSIBLY_REPLACED):
+        return False
+    return bool(azure.unvalidated_protectors)
+
+
+def _validate_keys(
+    reader: AzureReader, name: str, azure: AzureState, run_class: RunClass
+) -> AzureState:
+    """Sign in, and let the instances of the HSM `name` try their key."""
+    return reader.read(name, lambda session: with_key_validations(session.cloud, azure, run_class))
+
+
+def _confirm_region_loss(
+    reader: AzureReader, loss: AssessedLoss, questions: Questions
+) -> RegionLoss | None:
+    """Return what is in the one of an HSM's two regions that the user confirms as lost, if any.
+
+    That region is also recorded in the proposal.
+    """
+    proposal = loss.proposal
+    lost = proposal.lost
+    if lost.listed is None or lost.is_being_deleted:
+        return None
+    region = confirm_lost_region(loss.azure, lost.listed, proposal.text("region"), questions)
+    if not region:
+        return None
+    proposal.lost = replace(lost, lost_region=region)
+    return read_region_loss(reader, loss.azure, lost.name, region, loss.inventory, loss.written_off)
+
+
+def _set_incident_time(proposal: PlanProposal, questions: Questions, now_ms: int) -> None:
+    """Set when the loss began: from the inputs, else from Azure, else by asking.
+
+    `proposal.began` stays empty if no one knows.
+
+    Raises:
+        InputError: the input `incident_at` is not a time, or is in the future.
+    """
+    typed = str(proposal.given.get("incident_at") or "")
+    if typed == _NOW:
+        proposal.began = utc_seconds(now_ms)
+        proposal.sources["incident_at"] = (
+            "assumed; if it began earlier, so did the auto-heal window"
+        )
+        return
+    lost = proposal.lost
+    stated = LossTime(parse_incident_time(typed, now_ms), YOUR_ANSWER) if typed else LossTime()
+    began = date_loss(lost, stated, now_ms, can_ask=questions.can_ask)
+    if began.at:
+        proposal.began = began.at
+        proposal.add("incident_at", began.at, began.source)
+    else:
+        proposal.began = questions.incident_time(now_ms, lost.name, lost.state)
+        proposal.add("incident_at", proposal.began, YOUR_ANSWER)
+
+
+def _note_earlier_start(proposal: PlanProposal, now_ms: int, probe_ms: int | None) -> None:
+    """Set `proposal.began_by_ms` if Azure or the probe shows the loss before the user's time."""
+    azure_ms = instant_ms(proposal.lost.began[0])
+    if proposal.began_ms is None or (azure_ms and utc_seconds(azure_ms) == proposal.began):
+        return
+    found_ms = describe_found_loss(proposal.lost, now_ms, probe_ms).began_by_ms
+    began_by_ms = min(azure_ms or now_ms, found_ms or now_ms)
+    if began_by_ms < proposal.began_ms:
+        proposal.began_by_ms = began_by_ms
+
+
+def _preset_target(proposal: PlanProposal, documents: RecoveryDocuments, runbooks: Runbooks) -> str:
+    """Return the name that is already set for a new HSM; empty if there is none.
+
+    It comes from the input `target_hsm`, else from the cancelled run that the input `adopt` names,
+    else from the default in the company's runbook.
+    """
+    if typed := proposal.text("target_hsm"):
+        return typed
+    if proposal.has("adopt"):
+        adopted = documents.cancelled_inputs(proposal.text("adopt"))
+        return str(adopted.get("target_hsm") or "")
+    return str(runbooks.usable(REBUILD).defaults.get("target_hsm") or "")
+
+
+def _choose_option(
+    request: RecoverRequest, loss: AssessedLoss, predicted: Sequence[OptionOutcome], target: str
+) -> RecoveryOption:
+    """Return the option that the user named with `--way`, or else the option to propose.
+
+    Parameters:
+        target: the name that is already set for a new HSM, if any.
+
+    Raises:
+        InputError: the named option is not possible.
+    """
+    proposal = loss.proposal
+    candidate = request.candidate or strip_quotes(proposal.text(CANDIDATE))
+    if request.way or candidate:
+        options = [
+            outcome.option
+            for outcome in predicted
+            if is_same_id(outcome.option.candidate_id, candidate)
+        ]
+        runbook = request.way or REBUILD
+        return named_option(proposal, options, runbook, keeps_name=request.keeps_name)
+    # A rebuild is no better than a takeover if it can't be planned, or if that has already begun.
+    has_domain = bool(loss.documents.domains)
+    prefers_standby = proposal.lost.is_taken_over or (proposal.lost.standby and not has_domain)
+    return propose_option(
+        proposal,
+        predicted,
+        is_attended=request.is_attended,
+        may_use_old_name=not (target or prefers_standby),
+    )
+
+
+def read_hsm(
+    home: Home, request: RecoverRequest, sign_in: SignIn, reporter: Reporter
+) -> AzureState:
+    """Read from Azure the state of the HSM named `request.hsm`, and that of its consumers."""
+    name = request.hsm
+    kit = request.kit
+    reader = AzureReader(home, sign_in, reporter)
+    documents = _find_documents(home, replace(request, inputs={}), name, kit)
+    newest = choose_inventory(documents.inventories, None, None)
+    inventory = newest.read() if newest else {}
+    resource_id = _recorded_id(name, newest, kit)
+    return _read_loss(reader, name, home.clock().now_ms(), kit, resource_id, inventory)

@@ -1,0 +1,148 @@
+"""Name the approvers and custodians that a recovery option needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from drengine.common.errors import DrError
+from drengine.engine.trust.approvers import END_OF_TIME_MS, who_may_approve
+from drengine.estate.consumers.kinds import SWITCHED
+from drengine.kit.format.members import custodians
+from drengine.kit.format.version import OPERATOR
+from drengine.kit.identity import read_identity
+from drengine.kit.kit import Kit
+from drengine.recover.planner.compare_options import will_switch_consumers
+from drengine.recover.planner.find_options import RecoverySituation
+from drengine.recover.planner.options import CATCH_UP, TAKE_OVER, RecoveryOption
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import Gate, RunClass, Step
+
+_SWITCH_GATE: Final = "approve-switch"
+_ONLY_IF_LATE: Final = "${inputs.found_late}"
+"""The condition of a gate that is reached only for instances that are found during the run."""
+
+
+def people_for(
+    situation: RecoverySituation, option: RecoveryOption, plan: Plan | None = None
+) -> list[str]:
+    """Return the approvers and custodians of a recovery option; without a kit, only their roles.
+
+    Parameters:
+        plan: the option's plan, if there is one. No one is needed for the steps that it skips.
+    """
+    kit = situation.kit
+    skipped_steps = []
+    if plan:
+        skipped_ids = plan.summary.get("skipped", ())
+        own_steps = situation.runbooks.usable(option.runbook).runbook.steps
+        skipped_steps = [step for step in own_steps if step.id in skipped_ids]
+    steps = [step for step in steps_of(situation, option) if step not in skipped_steps]
+    certain_gates = [step.gate for step in steps if step.gate and step.when != _ONLY_IF_LATE]
+    needed_people = []
+    for_late_instances = []
+    for step in steps:
+        if step.gate and _is_covered(step.gate, certain_gates, kit):
+            continue
+        if step.gate and step.when == _ONLY_IF_LATE:
+            for_late_instances.append(_describe_approvers(step.gate, kit))
+        elif step.gate:
+            needed_people.append(_describe_approvers(step.gate, kit))
+        elif step.delivery and step.delivery.kind == "restore_blob":
+            needed_people.append(_describe_custodians(kit))
+    on_call = [
+        f"{approvers} if more instances are found"
+        for approvers in for_late_instances
+        if approvers not in needed_people
+    ]
+    return [*dict.fromkeys((*needed_people, *on_call))]
+
+
+def needs_second_person(situation: RecoverySituation, option: RecoveryOption) -> bool:
+    """Return whether the first gate needs two approvers instead of one.
+
+    That is so with a kit if the user doesn't have the role operator in it, except in a tabletop.
+    """
+    kit = situation.kit
+    first_gate = next((step.gate for step in steps_of(situation, option) if step.gate), None)
+    if kit is None or first_gate is None or situation.run_class is RunClass.TABLETOP:
+        return False
+    with suppress(DrError):
+        identity = read_identity(kit.home)
+        if identity and kit.content.people.signer_in_role(identity.key.keyid, OPERATOR):
+            return False
+    return first_gate.approvals == 1
+
+
+def steps_of(situation: RecoverySituation, option: RecoveryOption) -> Iterator[Step]:
+    """Yield the steps of an option and its child runbooks, except gates this loss can't reach."""
+    has_switched_kind = any(consumer.type in SWITCHED for consumer in situation.consumers)
+    changes_address = option.rebuilds and not option.keeps_name and has_switched_kind
+    runbook_names = [option.runbook]
+    if option.runbook == CATCH_UP:
+        runbook_names.append(TAKE_OVER)
+    for name in runbook_names:
+        used = situation.runbooks.usable(name)
+        switches = will_switch_consumers(
+            used, situation.proposal, is_wanted=situation.switches_consumers
+        )
+        # Without a rebuild, no child run of a failover needs people.
+        steps = used.runbook.steps if option.only_fails_over else used.steps()
+        for step in steps:
+            if step.id == _SWITCH_GATE and not (switches and changes_address):
+                continue
+            if step.when == _ONLY_IF_LATE and not switches:
+                continue
+            yield step
+
+
+def _is_covered(gate: Gate, others: Sequence[Gate], kit: Kit | None) -> bool:
+    """Return whether a gate needs no further person, because of one of the `others`.
+
+    That is so if it takes one approval, and another gate's approvers are a smaller subset of its
+    own. Without a kit the approvers are unknown, and the result is false.
+    """
+    if kit is None or gate.approvals > 1:
+        return False
+    names = set(_approver_names(gate, kit))
+    needed_anyway = (set(_approver_names(other, kit)) for other in others)
+    return any(other_names and other_names < names for other_names in needed_anyway)
+
+
+def _approver_names(gate: Gate, kit: Kit) -> list[str]:
+    """Return the names of the kit's people who may approve a gate if this user starts the run."""
+    identity = None
+    with suppress(DrError):
+        identity = read_identity(kit.home)
+    people = who_may_approve(
+        kit.content.people.register.people,
+        gate.roles,
+        at_ms=END_OF_TIME_MS,
+        starters=[identity.name] if identity else [],
+        is_lab_drill=True,  # a kit has simulated people only in a lab
+    )
+    return [person.name for person in people]
+
+
+def _describe_approvers(gate: Gate, kit: Kit | None) -> str:
+    """Return a phrase for who must approve a gate: names from the kit, or else only the roles."""
+    roles = " or ".join(gate.roles)
+    if kit is None:
+        return roles if gate.approvals == 1 else f"{gate.approvals} people as {roles}"
+    names = _approver_names(gate, kit)
+    if gate.approvals > 1:
+        only = "only " if 0 < len(names) < gate.approvals else ""
+        return f"{gate.approvals} people as {roles} ({only}{', '.join(names) or 'no one else'})"
+    if len(names) > 1:
+        return f"1 approver ({' or '.join(names)})"
+    return names[0] if names else f"{roles} (no one else has this role)"
+
+
+def _describe_custodians(kit: Kit | None) -> str:
+    """Return a phrase with the quorum and the custodians' names, as far as the kit has them."""
+    if kit is None or not kit.content.domain:
+        return "custodians"
+    names = ", ".join(sorted({person.name for person in custodians(kit.content.people).values()}))
+    quorum = f"{kit.content.domain['required']} custodians"
+    return f"{quorum} ({names})" if names else quorum

@@ -1,0 +1,238 @@
+"""Find what earlier runs have left open for an HSM, so that `recover` doesn't overlook it.
+
+Azure doesn't show that a working HSM was never protected after its recovery, or which run put a
+second HSM into service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from drengine.actions.lookup.target import RUN_TAG
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import GuardError
+from drengine.common.gather import each
+from drengine.common.shell import command
+from drengine.common.times import instant_ms
+from drengine.estate.azure_resources import HsmResource, find_named
+from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.differences.replacement import ReplacementHsm
+from drengine.estate.hsm.lineage import lineage_of_tags
+from drengine.estate.hsm.production import (
+    HsmSuccession,
+    SuccessionKind,
+    advise_signature,
+    describe_partial_switch,
+)
+from drengine.host.connect import SignedIn
+from drengine.host.home import Home
+from drengine.kit.kit import Kit
+from drengine.kit.open_work import ACCEPT, OpenWork, open_switches, serving_key
+from drengine.kit.results import production_hsm_name
+from drengine.recover.planner.cases import Offer, find_empty_rebuild
+from drengine.recover.planner.compare_options import AssessedLoss
+from drengine.recover.planner.options import AzureState, RecoveryOption, lost_hsm
+from drengine.recover.planner.reader import AzureReader
+from drengine.recover.planner.stranded_consumers import Stranded, advise_switch
+from drengine.recover.planner.unknown_hsms import (
+    KnownHsms,
+    UnknownHsm,
+    list_successors,
+    read_details,
+)
+from drengine.runbook.types.findings import format_names
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.check_history.history import HsmHistory
+from drengine.runs.history.protection import protection_of
+from drengine.runs.history.recoveries import (
+    KnownRun,
+    attempts_to_recover,
+    finished_recoveries,
+    later_production,
+)
+
+
+def list_unfinished_rebuilds(home: Home, azure: AzureState) -> dict[str, str]:
+    """Return the HSMs that a run has created under the old name and may have left, with the reason.
+
+    They respond, so Azure shows no loss until databases become inaccessible.
+    """
+    reasons = {}
+    for hsm in azure.live:
+        events = lineage_of_tags(hsm.name, hsm.tags).successions
+        run = hsm.tags.get(RUN_TAG)
+        if not run or all(event.predecessor != event.hsm for event in events):
+            continue
+        with home.open() as store:
+            attempts = attempts_to_recover(store, hsm.name)
+        if attempts and attempts[0].is_abandoned:
+            reasons[hsm.name] = f"its recovery {attempts[0].run} was abandoned"
+        elif not attempts and find_named(azure.deletions, hsm.name):
+            reasons[hsm.name] = "deleted, and created again by a run that this machine doesn't have"
+    return reasons
+
+
+def with_empty_rebuild(azure: AzureState, name: str, attempts: Sequence[KnownRun]) -> AzureState:
+    """Return the state with the HSM that an abandoned run left empty as a possible replacement.
+
+    Without an inventory, nothing else shows that while its keys can't be listed.
+    """
+    hsm = lost_hsm(azure, name).listed
+    if hsm is None or azure.replacement or azure.is_recorded or azure.keys.has_needed_version:
+        return azure
+    run = find_empty_rebuild(azure, name, attempts)
+    if not run:
+        return azure
+    suspect = ReplacementHsm(
+        hsm.name,
+        is_certain=False,
+        since_ms=instant_ms(hsm.created_at) or 0,
+        created_at=hsm.created_at,
+        evidence=f"the run {run} created it, and restored no keys",
+    )
+    return replace(azure, replacement=suspect)
+
+
+def find_unknown_hsms(reader: AzureReader, loss: AssessedLoss, kit: Kit | None) -> list[UnknownHsm]:
+    """Return the HSMs that may have replaced the lost one without this machine and the kit."""
+    lost = loss.proposal.lost
+    is_production = kit is not None and production_hsm_name(kit).lower() == lost.name.lower()
+    departed = HsmHistory.read(kit, lost.name).departed_consumers if kit and is_production else ()
+    successors = list_successors(
+        loss.azure, lost.name, loss.inventory, loss.azure.younger, departed
+    )
+    if not successors or reader.sign_in.view:  # the daily check reports them beside its what-if
+        return []
+    known = KnownHsms.of_kit(kit) if kit else KnownHsms()
+    known = known.with_local_runs(reader.home, lost.name)
+    unknown = [hsm for hsm in successors if not known.explains(hsm)]
+
+    async def read(session: SignedIn) -> list[UnknownHsm]:
+        cloud, operator = session.cloud, session.identity.principal
+        return await each(
+            lambda hsm: read_details(cloud, hsm, loss.inventory, kit, operator), unknown
+        )
+
+    return reader.read(lost.name, read) if unknown else []
+
+
+def refuse_rebuild_after_switch(
+    loss: AssessedLoss, kit: Kit | None, option: RecoveryOption
+) -> None:
+    """Refuse to rebuild an HSM whose keys an abandoned run has already put into service.
+
+    A second HSM would have the same keys as the first, and would divide the consumers between them.
+
+    Raises:
+        GuardError: that run's HSM still exists, and the user hasn't named the HSM to create.
+    """
+    proposal = loss.proposal
+    if proposal.names_target:
+        return
+    for switch in _find_abandoned_switches(loss, kit):
+        if target := find_named(loss.azure.live, switch.target):
+            advice = list(_advise_on_remaining(loss, option, target))
+            if kit:
+                advice.append(_advise_staying(switch))
+            advice.append(f"To create another HSM all the same: {proposal.retry_with(option)}")
+            raise GuardError(
+                f"the {describe_partial_switch(switch)}. {target.name} still exists, so no second"
+                " rebuild was planned; nothing was changed",
+                hint="\n".join(advice),
+            )
+
+
+def _find_abandoned_switches(loss: AssessedLoss, kit: Kit | None) -> list[HsmSuccession]:
+    """Return the runs that have switched consumers away from the lost HSM, and were abandoned.
+
+    This machine's runs since the loss count without a signature, because they only prevent a plan.
+    A run is left out if an operator has accepted that no consumer uses its target.
+    """
+    switches: dict[str, HsmSuccession] = {
+        run.run: HsmSuccession(run.source, run.target, run.created_ms, run=run.run)
+        for run in loss.documents.attempts
+        if run.has_switched and run.replaces and run.run_class == loss.run_class
+        if run.created_ms > (loss.proposal.began_ms or 0)
+    }
+    if kit is None or loss.run_class is not RunClass.INCIDENT:
+        return list(switches.values())
+    hsm = loss.proposal.lost.name.lower()
+    work = OpenWork.read(kit)
+    open_runs = {outcome.run for outcome in work.incidents(hsm)}
+    for switch in open_switches(kit):
+        is_left = switch.kind is SuccessionKind.RETURN  # its keys may be out of date
+        if switch.source == hsm and switch.run not in open_runs and not is_left:
+            switches[switch.run] = switch
+    return [switch for run, switch in switches.items() if serving_key(run) not in work.accepted]
+
+
+def _advise_on_remaining(
+    loss: AssessedLoss, option: RecoveryOption, target: HsmResource
+) -> Iterator[str]:
+    """Yield how to switch the consumers that are still on the lost HSM, and which can't be."""
+    lost = NamedHsm(loss.proposal.lost.name, loss.azure.where.hsm_suffix)
+    remaining = Stranded.of(lost, loss.azure.users)
+    missing = option.coverage.missing
+    without_backup = {key.user for key in missing}
+    switchable = replace(
+        remaining,
+        instances=[
+            instance
+            for instance in remaining.instances
+            if f"SQL managed instance {instance.name}" not in without_backup
+        ],
+        consumers=[
+            consumer
+            for consumer in remaining.consumers
+            if f"{kind_of(consumer.type).singular} {consumer.name}" not in without_backup
+        ],
+    )
+    yield from advise_switch(switchable, target.name, target.resource_group, loss.run_class)
+    if missing:
+        names = format_names([str(key) for key in missing])
+        yield f"The backup lacks the key of these, so another rebuild wouldn't help: {names}"
+
+
+def with_open_incidents(offer: Offer, home: Home, kit: Kit | None, hsm: str) -> Offer:
+    """Return an offer without options, with what earlier incidents of the HSM still need."""
+    problem = offer.problem
+    advice = list(offer.advice)
+    if recovery := _find_unprotected_recovery(home, kit, hsm.lower()):
+        problem = f"{hsm} isn't protected since the recovery {recovery}. {problem}"
+        arguments = ["--start"] if kit else ["--hsm", hsm, "--start"]
+        advice.insert(0, command("To restore the protection: drengine recover {}", arguments))
+    advice += [_advise_staying(switch) for switch in (open_switches(kit) if kit else ())]
+    return replace(offer, problem=problem, advice=tuple(advice))
+
+
+def _advise_staying(switch: HsmSuccession) -> str:
+    return (
+        f"The incident {switch.run} stays open until {switch.target} is the production HSM, or"
+        f" you confirm that it serves no consumer ({command(ACCEPT, switch.target)})."
+        f" {advise_signature(switch.target)}"
+    )
+
+
+def _find_unprotected_recovery(home: Home, kit: Kit | None, hsm: str) -> str:
+    """Return the recovery or failback since which an HSM isn't protected; empty if there is none.
+
+    The kit decides about the recoveries that it knows, because it also has the acceptances.
+    """
+    in_kit: set[str] = set()
+    if kit:
+        work = OpenWork.read(kit)
+        unprotected = [run for run in work.unprotected_recoveries(hsm) if run.hsms[-1] == hsm]
+        if unprotected:
+            return max(unprotected, key=lambda outcome: outcome.began_ms).recovery
+        in_kit = {outcome.recovery for outcome in work.outcomes}
+    if not home.has_runs():
+        return ""
+    with home.open(only_reads=True) as store:
+        for recovery in reversed(finished_recoveries(store)):
+            if recovery.target != hsm or recovery.is_lab != (home.lab is not None):
+                continue
+            if recovery.run in in_kit or later_production(store, recovery.run):
+                return ""
+            return "" if protection_of(store, recovery.run).is_protected else recovery.run
+    return ""

@@ -1,0 +1,77 @@
+"""Read the needed keys of an HSM, for `recover` and the probe. Nothing is changed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable, Sequence
+from typing import Final, TypeVar
+
+from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
+from drengine.azure.ports import Cloud
+from drengine.common.errors import AzureError
+from drengine.common.gather import each
+from drengine.estate.azure_resources import HsmResource, KeyVersion
+from drengine.recover.planner.needed_keys import KeyReading, NeededKey
+
+T = TypeVar("T")
+
+_AT_ONCE: Final = 16
+
+
+async def read_needed_keys(
+    cloud: Cloud,
+    hsm: HsmResource,
+    needed: Sequence[NeededKey],
+    now_ms: int,
+    unread: list[str],
+    seconds: float = 0,
+) -> KeyReading:
+    """Read the versions of the needed keys, and whether those without any are soft-deleted.
+
+    `unread` and `seconds` are as in `try_read`. Few roles may read deleted keys, so that failure
+    isn't added to `unread`.
+    """
+    versions = await read_versions(cloud, hsm, {key.use.key for key in needed}, unread, seconds)
+    purge_dates: dict[str, str | None] = {}
+
+    async def read_purge_date(key: str) -> None:
+        purge_dates[key] = await cloud.hsm(hsm.uri).purge_date(key)
+
+    missing = [key for key, key_versions in versions.items() if not key_versions]
+    await try_read(each(read_purge_date, missing, at_once=_AT_ONCE), [], [], seconds)
+    return KeyReading(needed, versions, purge_dates, now_ms)
+
+
+async def read_versions(
+    cloud: Cloud, hsm: HsmResource, keys: Iterable[str], unread: list[str], seconds: float = 0
+) -> dict[str, Sequence[KeyVersion]]:
+    """Return the versions of some keys of an HSM, by key name.
+
+    If a read fails or time runs out, the reason is appended to `unread`, and the keys that were not
+    read are left out.
+    """
+    versions: dict[str, Sequence[KeyVersion]] = {}
+
+    async def read(key: str) -> None:
+        versions[key] = await cloud.hsm(hsm.uri).versions(key)
+
+    await try_read(each(read, sorted(keys), at_once=_AT_ONCE), [], unread, seconds)
+    return versions
+
+
+async def try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
+    """Return the result of a read, or `otherwise` after an `AzureError` or a timeout.
+
+    Parameters:
+        unread: receives the reason of a failure.
+        seconds: the time limit; 0 means `TIMEOUT_SECONDS`.
+    """
+    seconds = seconds or TIMEOUT_SECONDS
+    try:
+        async with asyncio.timeout(seconds):
+            return await read
+    except AzureError as error:
+        unread.append(error.message)
+    except TimeoutError:
+        unread.append(f"a response took longer than {seconds:.0f} s")
+    return otherwise

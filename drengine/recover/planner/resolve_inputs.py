@@ -1,0 +1,254 @@
+"""Resolve the inputs of a recovery from flags, answers, the kit, files and Azure.
+
+An answer is added to the request as its flag would be, and everything is then derived again from
+the start. So it gives the same plan as that `--input` or `--files`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from drengine.ceremony.domain_file import split_reference
+from drengine.common.errors import AzureError, InputError, InputFileError
+from drengine.common.files import readable_path, typed_path
+from drengine.common.text import strip_quotes
+from drengine.common.traits import Trait
+from drengine.estate.inventory import Inventory
+from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.host.sign_in import SignIn
+from drengine.recover.planner.fill_inputs import InputsMissing
+from drengine.recover.planner.find_documents import RecoveryDocuments
+from drengine.recover.planner.find_options import (
+    RecoverRequest,
+    RecoverySituation,
+    find_options,
+    named_hsm,
+)
+from drengine.recover.planner.input_questions import build_question
+from drengine.recover.planner.plan_request import Recovery, plan_request
+from drengine.recover.planner.questions import (
+    YOUR_ANSWER,
+    InputQuestion,
+    Questions,
+    check_backup,
+    check_region,
+    check_values,
+)
+from drengine.recover.planner.reader import EarlierReads
+from drengine.runbook.types.findings import format_names
+from drengine.runs.plans.incident_time import with_utc_date
+from drengine.runs.plans.inputs_file import with_paths
+
+T = TypeVar("T")
+
+_CHECKED_BY_PLANNING: Final = ("container_url", "target_container_url", "backup")
+"""Inputs for which only Azure shows whether an answer is right."""
+
+
+@dataclass(frozen=True, slots=True)
+class _UnprovenAnswer:
+    """What is needed to take an answer back and ask again, if no plan can be created with it."""
+
+    question: InputQuestion
+    situation: RecoverySituation
+    earlier_request: RecoverRequest
+
+
+@dataclass(slots=True)
+class InputResolver:
+    """Keeps the answers to one `recover` command, and what it has read from Azure.
+
+    Attributes:
+        request: the command's flags, and the answers so far.
+        read_probe_ms, read_healthy_ms: what a probe on this machine saw; see `find_options`.
+    """
+
+    home: Home
+    request: RecoverRequest
+    sign_in: SignIn
+    questions: Questions
+    reporter: Reporter
+    read_probe_ms: Callable[[str], int | None]
+    read_healthy_ms: Callable[[str, Inventory], int]
+    reads: EarlierReads = field(default_factory=EarlierReads)
+    _unproven: _UnprovenAnswer | None = None
+
+    def resolve(
+        self,
+        show: Callable[[RecoverySituation], None],
+        plan: Callable[[RecoverySituation, Recovery], T],
+    ) -> T:
+        """Find the inputs of the chosen recovery option, ask for the rest, and call `plan`.
+
+        Parameters:
+            show: gets the situation before each question, and before the plan.
+
+        Raises:
+            DrError: an input stays missing, or no plan can be created.
+        """
+        while True:
+            try:
+                situation = self._find_situation()
+                show(situation)
+                recovery = self._complete_or_ask(situation)
+                if recovery is None:
+                    continue
+                planned = plan(situation, recovery)
+            except (InputsMissing, InputFileError):
+                raise
+            except (InputError, AzureError) as error:
+                if not self._ask_again(error):
+                    raise
+            else:
+                self._unproven = None
+                return planned
+
+    def change(self, situation: RecoverySituation, name: str, description: str) -> bool:
+        """Ask for another value of an input, and return whether one was given."""
+        question = build_question(situation, name, description)
+        return self._ask(replace(question, default="", is_change=True), situation)
+
+    def _find_situation(self) -> RecoverySituation:
+        """Find the recovery options. An HSM or a time that was asked for joins the request."""
+        situation = find_options(
+            self.home,
+            self.request,
+            self.sign_in,
+            self.questions,
+            self.reporter,
+            self.read_probe_ms,
+            self.read_healthy_ms,
+            reads=self.reads,
+        )
+        proposal = situation.proposal
+        if not named_hsm(self.request)[0]:
+            self.request = replace(self.request, hsm=proposal.known_id or proposal.lost.name)
+        if proposal.sources.get("incident_at") == YOUR_ANSWER:
+            self._add_input("incident_at", proposal.began)
+            return self._find_situation()
+        proposal.sources |= dict.fromkeys(self.request.answered, YOUR_ANSWER)
+        return situation
+
+    def _complete_or_ask(self, situation: RecoverySituation) -> Recovery | None:
+        """Return the request for the plan, or None after the answer for a missing input."""
+        probe_ms = self.read_probe_ms(situation.proposal.lost.name)
+        try:
+            return plan_request(
+                self.home, situation, self.sign_in, self.questions, self.reporter, probe_ms
+            )
+        except InputsMissing as missing:
+            # The domain's folder may also have an inventory, which answers the other questions.
+            name = min(missing.descriptions, key=lambda name: name != "sd_file")
+            question = build_question(
+                situation, name, missing.descriptions[name], missing.reasons.get(name, "")
+            )
+            if not self._ask(question, situation):
+                raise
+            return None
+
+    def _ask(self, question: InputQuestion, situation: RecoverySituation) -> bool:
+        """Add an answer to the request, and return whether there was one."""
+        earlier_request = self.request
+        if not self.questions.ask_input(question, partial(self._accept, question, situation)):
+            return False
+        self._unproven = None
+        if question.is_change or question.name in _CHECKED_BY_PLANNING:
+            self._unproven = _UnprovenAnswer(question, situation, earlier_request)
+        return True
+
+    @property
+    def _is_time_typed(self) -> bool:
+        return "incident_at" in self.request.answered
+
+    def _ask_again(self, error: InputError | AzureError) -> bool:
+        """Take back the answer that may have caused an error; return whether to continue."""
+        is_change = self._unproven is not None and self._unproven.question.is_change
+        if Trait.NO_EARLIER_BACKUP in error.traits and self._is_time_typed and not is_change:
+            self.questions.reject_incident_time(error)
+            self.request = _without_time(self.request)
+            if self._unproven:  # taking that answer back must not bring the time back
+                earlier_request = _without_time(self._unproven.earlier_request)
+                self._unproven = replace(self._unproven, earlier_request=earlier_request)
+            return True
+        answer, self._unproven = self._unproven, None
+        if answer is None:
+            return False
+        self.request = answer.earlier_request
+        self.reads.forget_backups()  # the user may repair the storage, and give the same answer
+        question = replace(answer.question, reasons=(), mistake=error)
+        return self._ask(question, answer.situation) or question.is_change
+
+    def _accept(self, question: InputQuestion, situation: RecoverySituation, typed: str) -> None:
+        """Check an answer as its flag is checked, and add it to the request."""
+        name = question.name
+        text = question.choices.get(typed, typed)
+        if name == "sd_file":
+            self._accept_domain(text, situation, is_change=question.is_change)
+            return
+        if name == "incident_at":
+            text = with_utc_date(text, situation.now_ms)
+        try:
+            values = check_values({name: strip_quotes(text)}, situation.now_ms, situation.runbooks)
+        except InputError as error:
+            error.hint = ""  # it advises the flag
+            raise
+        if name not in values:  # it names a file
+            self._add_input(name, str(readable_path(text).absolute()))
+            return
+        documents = situation.documents
+        check_region(values, situation.azure)
+        check_backup(values, documents.name, documents.lineage, situation.azure.relatives)
+        # Hints repeat the answer, so a SAS that was pasted with a URL must be gone.
+        self._add_input(name, values[name] if isinstance(values[name], str) else strip_quotes(text))
+
+    def _accept_domain(self, text: str, situation: RecoverySituation, *, is_change: bool) -> None:
+        """Add a security domain file to the request, or a folder or an inventory to the search.
+
+        Raises:
+            DrError: the path can't be read, or has no document that can be used.
+        """
+        path = typed_path(text).absolute()
+        file, domain_name = split_reference(path)
+        is_folder = readable_path(str(file) if domain_name else text).is_dir()
+        documents = RecoveryDocuments(situation.documents.name)
+        documents.add_folders([path])
+        domain_paths = list({domain.sha256: domain.path for domain in documents.domains}.values())
+        if not is_folder and (is_change or not documents.inventories):
+            documents.add_named({"sd_file": str(path)})
+            self._add_input("sd_file", str(path))
+            return
+        if not domain_paths and (is_change or not documents.inventories):
+            hint = "\n".join(documents.list_unsearched())
+            raise InputFileError(f"no security domain file was found in {path}", hint=hint)
+        if is_change and len(domain_paths) > 1:
+            hint = f"Type the path of one: {format_names(domain_paths)}"
+            raise InputFileError(f"{path} has several security domains", hint=hint)
+        if is_change:
+            self._add_input("sd_file", domain_paths[0])
+        self._add_files(path, has_kit=situation.kit is not None)
+
+    def _add_input(self, name: str, value: str) -> None:
+        request = self.request
+        inputs = {**request.inputs, **with_paths({name: value}, None, None)}
+        self.request = replace(request, inputs=inputs, answered={**request.answered, name: value})
+
+    def _add_files(self, path: Path, *, has_kit: bool) -> None:
+        request = self.request
+        # `--files` replaces the current folder, whose inventory must stay in use without a kit.
+        added = [path] if request.files or has_kit else [*request.nearby, path]
+        self.request = replace(
+            request,
+            files=(*request.files, *added),
+            answered_files=(*request.answered_files, *added),
+        )
+
+
+def _without_time(request: RecoverRequest) -> RecoverRequest:
+    inputs = {name: value for name, value in request.inputs.items() if name != "incident_at"}
+    answered = {name: value for name, value in request.answered.items() if name in inputs}
+    return replace(request, inputs=inputs, answered=answered)

@@ -1,0 +1,81 @@
+"""Decide when a loss began. The time chooses the backup and the inventory, and starts the RTO.
+
+The activity log also has the entries of earlier outages, so no time is inferred that is older than
+the last proof of health. A backup folder is no such proof, because it may be a replacement's.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.differences.inventory_losses import list_lost_versions
+from drengine.estate.inventory import Inventory
+from drengine.recover.planner.options import AzureState, LostHsm
+
+
+@dataclass(frozen=True, slots=True)
+class LossTime:
+    """When a loss began, as UTC text, and how that is known. Both are empty if it is unknown."""
+
+    at: str = ""
+    source: str = ""
+
+
+def with_proof_of_health(
+    azure: AzureState, name: str, inventory: Inventory, probed_ms: int
+) -> AzureState:
+    """Return the state with the last time at which the keys in use were found usable.
+
+    Parameters:
+        inventory: the newest one, which a check or a run has taken.
+        probed_ms: when a probe last found them usable on the HSM of that inventory; 0 if never.
+    """
+    recorded_ms = instant_ms(azure.recorded_at) or 0
+    if any(entry.get("needed_by") for entry in list_lost_versions(inventory)):
+        recorded_ms = 0
+    healthy_ms = max(recorded_ms, probed_ms)
+    azure = replace(azure, healthy_ms=healthy_ms)
+    log = azure.key_loss_logs.get(name.lower())
+    if log is None:  # the HSM responds, so each inaccessible database has its own date
+        return azure
+    # A database that healed had its key, so the HSM worked then. That needs no inventory.
+    healed_ms = max((instant_ms(entry.healed_at) or 0 for entry in log), default=0)
+    worked_ms = max(healthy_ms, healed_ms)
+    current = [
+        entry.at for entry in log if not entry.ended and (instant_ms(entry.at) or 0) > worked_ms
+    ]
+    return replace(
+        azure,
+        key_lost={**azure.key_lost, name.lower(): min(current, default="")},
+        has_earlier_outage=bool(log) and healthy_ms > healed_ms,
+    )
+
+
+def date_loss(lost: LostHsm, stated: LossTime, now_ms: int, *, can_ask: bool) -> LossTime:
+    """Return when a loss began; empty if a person must say it."""
+    if stated.at:  # it wins over every proof, because keys stay usable after an intrusion
+        return stated
+    logged_at, source = lost.began
+    if logged_ms := instant_ms(logged_at):
+        return LossTime(utc_seconds(logged_ms), source)
+    if can_ask or not lost.has_earlier_outage:
+        return LossTime()
+    # A script gets a plan whenever the log has a time. One second later, the inventory and the
+    # backup of that proof are from before the loss.
+    earliest_ms = min(lost.healthy_ms + 1000, now_ms)
+    source = "at the earliest, because its keys were usable then; to correct it, set incident_at"
+    return LossTime(utc_seconds(earliest_ms), source)
+
+
+def describe_contradiction(lost: LostHsm, began: str) -> str:
+    """Return a warning if a stated time is older than the last proof of health; else ""."""
+    began_ms = instant_ms(began)
+    if began_ms is None or began_ms // 1000 >= lost.healthy_ms // 1000:
+        return ""
+    if began_ms // 1000 == (instant_ms(lost.began[0]) or 0) // 1000:
+        return ""  # it is Azure's own time, such as that of a revoked role
+    return (
+        f"The keys of {lost.name} were still usable at {utc_seconds(lost.healthy_ms)}. Your earlier"
+        f" time, {began}, is used, so later backups are passed over unless you name one"
+    )

@@ -1,0 +1,1 @@
+"""Load a runbook from YAML, merge its extension, and check it. Start at `loader`."""

@@ -1,0 +1,1 @@
+"""Define runbooks, plans, findings and the catalogue of actions as frozen values."""

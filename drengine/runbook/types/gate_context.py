@@ -1,0 +1,87 @@
+"""Declare the context of a gate's request: what the plan and the run say about the gate."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypedDict
+
+from drengine.runbook.types.plan_summary import (
+    ComparedOption,
+    GateEffect,
+    PlannedMark,
+    UnknownMember,
+)
+
+NATIONAL_GRAPH_HOSTS: Final = {
+    "AzureUSGovernment": "graph.microsoft.us",
+    "AzureChinaCloud": "microsoftgraph.chinacloudapi.cn",
+}
+"""The name of a cloud -> where its principals are looked up, unless that is the global host."""
+
+
+class KnownPrincipal(TypedDict):
+    """A principal that a request mentions, and whose name drengine knows.
+
+    Attributes:
+        id: its object id, in lower case.
+        kind: an `application` is an entry of `drengine.yaml` that an owner has signed. The name
+            of a `consumer` or a `managed-identity` is the inventory's, and that of the
+            `backup-identity` is an input's.
+        name: empty for the operator.
+    """
+
+    id: str
+    kind: Literal["operator", "application", "consumer", "managed-identity", "backup-identity"]
+    name: str
+
+
+class AskedAgain(TypedDict):
+    """Why a gate asks again, and the titles of the steps behind it that are done or have begun."""
+
+    why: str
+    done: list[str]
+    begun: list[str]
+
+
+class WrittenOff(TypedDict, total=False):
+    """What a gate declares lost: the name of an HSM, and the resource ids of primary instances.
+
+    Attributes:
+        silent: those that didn't respond; only in the gate's first request.
+        returned: those of them that have responded since.
+    """
+
+    silent: list[str]
+    returned: list[str]
+
+
+class GateContext(TypedDict, total=False):
+    """The `context` of a request. Unlike its facts, it isn't compared again after the approval.
+
+    Attributes:
+        source, target: the names of the HSMs.
+        source_from_inventory: the source's region didn't respond, so the fact `source-hsm` shows
+            the inventory. As a fact, this would void an approval when the region fails or returns.
+        effects: the steps behind the gate that grant, run a command or can't be undone.
+        principal: the object id with which the run signs in.
+        planned_as: the planner's object id, if workers with another principal drive the run.
+        ways: the recovery options; only the first gate has them.
+        unsigned: the values that no owner of the kit has signed.
+        unknown_members: what the runbooks read although it doesn't exist; only at the first gate.
+        names: what drengine knows of the principals in the request.
+        cloud: the name of the Azure cloud, if it is in `NATIONAL_GRAPH_HOSTS`.
+    """
+
+    source: str
+    target: str
+    source_from_inventory: bool
+    effects: list[GateEffect]
+    principal: str
+    planned_as: str
+    ways: list[ComparedOption]
+    unsigned: list[PlannedMark]
+    unknown_members: list[UnknownMember]
+    names: list[KnownPrincipal]
+    cloud: str
+    reject_ends_run: bool
+    asked_again: AskedAgain
+    written_off: WrittenOff

@@ -1,0 +1,1 @@
+"""Plan, start and show runs."""

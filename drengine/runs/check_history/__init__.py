@@ -1,0 +1,1 @@
+"""Derive an HSM's findings from its past daily checks. Start at `history.HsmHistory.assess`."""

@@ -1,0 +1,228 @@
+"""Add people's notes to the journal of a run: free text, or the times of the incident.
+
+Unlike a decision, a note is recorded at once, even if no process drives the run.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from drengine.common.canonical_json import JsonObject, sha256_hex
+from drengine.common.errors import InputError, Locked
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.common.times import instant_ms
+from drengine.driver.inbox import check_person_note
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.notes import SEALED, TIMES
+from drengine.engine.state.records import RecordType, Signal
+from drengine.evidence.text import visible
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.runs.append_notes import append_notes
+from drengine.runs.decisions.submit import ActingPerson, SubmitResult, new_signal, submit
+from drengine.runs.plans.incident_time import parse_incident_time
+from drengine.runs.status.view import RunView, read_run
+
+_TRIES: Final = 50
+_BETWEEN_TRIES_SECONDS: Final = 0.1
+
+
+def add_note(
+    home: Home,
+    store: JournalStore,
+    run: RunId,
+    by: ActingPerson,
+    text: str,
+    file: tuple[str, bytes] | None = None,
+    reporter: Reporter = SILENT,
+) -> SubmitResult:
+    """Add a note to the journal of a run.
+
+    Parameters:
+        file: the name and content of an attachment.
+
+    Raises:
+        InputError: the run is sealed, or the text or file is not valid.
+    """
+    signal = new_note(home, store, run, by.actor("operator"), text, file)
+    if file is not None:
+        store.put_object(file[1])
+    return record_note(home, store, read_run(store, run, home.clock()), signal, reporter)
+
+
+def record_note(
+    home: Home, store: JournalStore, view: RunView, signal: Signal, reporter: Reporter
+) -> SubmitResult:
+    """Append a note or an incident time to a run's journal.
+
+    If a process has locked the run, the note is put into the inbox, and this waits a few seconds
+    for it to be recorded.
+
+    The result's signal has an empty id if the note has reached the journal. It keeps its id if the
+    note is still in the inbox.
+    """
+    try:
+        append_notes(home, store, signal.run, signal, reporter=reporter)
+    except Locked:
+        sent = submit(home, store, signal)
+        if not wait_until_recorded(home, store, signal, reporter):
+            return sent
+    return SubmitResult(replace(signal, id=""), view)
+
+
+def new_note(
+    home: Home,
+    store: JournalStore,
+    run: RunId,
+    actor: str,
+    text: str,
+    file: tuple[str, bytes] | None,
+) -> Signal:
+    """Return a note that the run would accept, without submitting it.
+
+    Raises:
+        InputError: the run is sealed, or the text or file is not valid.
+    """
+    refuse_if_sealed(store, run)
+    file_name, data = file or ("", b"")
+    body: JsonObject = {"text": text.replace("\r\n", "\n").strip()}
+    if file is not None:
+        visible_name = visible(file_name.replace("\t", " ").replace("\n", " "))
+        body = {**body, "sha256": sha256_hex(data), "size": len(data), "file": visible_name}
+    signal = new_signal(home, run, "note", actor, body)
+    checked = check_person_note(signal, lambda _: data)
+    if checked.refusal:
+        advice = " ".join(finding.advice for finding in checked.findings if finding.advice)
+        raise _note_error(run, checked.refusal, advice)
+    return signal
+
+
+def refuse_if_sealed(store: JournalStore, run: RunId) -> None:
+    """Raise `InputError` if a run's evidence was sealed; after that, it accepts no more notes."""
+    if SEALED in store.documents(run):
+        raise _note_error(run, "it is sealed")
+
+
+def _note_error(run: RunId, why: str, hint: str = "") -> InputError:
+    return InputError(
+        f"adding a note to {run}: {why}; nothing was recorded",
+        hint=hint or command("drengine status {}", run),
+    )
+
+
+def wait_until_recorded(home: Home, store: JournalStore, note: Signal, reporter: Reporter) -> bool:
+    """Wait about five seconds for a note to leave the run's inbox; return whether it has.
+
+    The process that has locked the run may never read the inbox: it may be writing another note, or
+    be about to end. So the note is appended here as soon as the run is unlocked.
+    """
+    for _ in range(_TRIES):
+        if all(signal.id != note.id for signal in store.peek_signals(note.run)):
+            return True
+        with suppress(Locked):
+            append_notes(home, store, note.run, reporter=reporter)
+            return True
+        time.sleep(_BETWEEN_TRIES_SECONDS)
+    return False
+
+
+def record_incident_times(
+    home: Home,
+    store: JournalStore,
+    run: RunId,
+    typed: Mapping[str, str],
+    by: ActingPerson,
+    reason: str,
+    reporter: Reporter = SILENT,
+) -> tuple[SubmitResult, dict[str, str]]:
+    """Record times of the incident in a root run; return the result and the times in UTC.
+
+    Parameters:
+        typed: the times as a person typed them, by their names in `TIMES`.
+
+    Raises:
+        InputError: the run is sealed, or a time is malformed, in the future, out of order, or
+            contradicts the plan.
+    """
+    now_ms = home.clock().now_ms()
+    times = {name: parse_incident_time(text, now_ms) for name, text in typed.items()}
+    view = read_run(store, run, home.clock())
+    if SEALED in store.documents(run):
+        raise _incident_time_error(run, "it is sealed")
+    if "incident_at" in times:
+        _check_start(store, view, times["incident_at"])
+    _check_order(run, {**_recorded_times(store, view), **times})
+    body = {**times, "why": reason or f"the incident: {describe_times(times)}"}
+    signal = new_signal(home, run, "incident", by.actor("operator"), body)
+    return record_note(home, store, view, signal, reporter), times
+
+
+def describe_times(times: Mapping[str, str]) -> str:
+    """Return times of the incident as one line of text."""
+    return ", ".join(f"{TIMES[name]} at {at}" for name, at in times.items())
+
+
+def _recorded_times(store: JournalStore, view: RunView) -> dict[str, str]:
+    """Return the times of the incident from a run's plan, journal and inbox, by name."""
+    run = view.root_run
+    planned_start = view.root.first_record["inputs"].get("incident_at")
+    created_at = store.get_document(run, "plan")["created_at"]
+    times: dict[str, str] = {}
+    # If no one gave the start of the incident, the plan has its creation time instead.
+    if planned_start and instant_ms(planned_start) != instant_ms(created_at):
+        times["incident_at"] = planned_start
+    bodies = [record.body for record in store.read(run) if record.type is RecordType.NOTE]
+    bodies += [signal.body for signal in view.inbox if signal.kind == "incident"]
+    for body in bodies:  # a later time replaces an earlier one
+        times |= {name: str(body[name]) for name in TIMES if name in body}
+    return times
+
+
+def _check_order(run: RunId, times: Mapping[str, str]) -> None:
+    """Refuse times that are out of order, such as a detection before the start.
+
+    Raises:
+        InputError: lists the times.
+    """
+    ordered = {name: times[name] for name in TIMES if name in times}
+    at_ms = [instant_ms(at) or 0 for at in ordered.values()]
+    if at_ms != sorted(at_ms):
+        order = ", ".join(f"{TIMES[name]} {at}" for name, at in ordered.items())
+        raise _incident_time_error(run, f"these times are not in order: {order}")
+
+
+def _check_start(store: JournalStore, view: RunView, start: str) -> None:
+    """Refuse to record `start` as the start of the incident if that contradicts the plan.
+
+    Raises:
+        InputError: the runbook has no input for the start, the plan already has the exact one, or
+            `start` is later than the plan allows.
+    """
+    run = view.root_run
+    planned_start = view.root.first_record["inputs"].get("incident_at")
+    plan = store.get_document(run, "plan")
+    if planned_start is None:
+        raise _incident_time_error(run, "its runbook asks for no such time")
+    # If no one gave the start of the incident, the plan has its creation time instead.
+    is_named = instant_ms(planned_start) != instant_ms(plan["created_at"])
+    if is_named and not plan.get("summary", {}).get("incident_is_latest"):
+        raise _incident_time_error(run, f"its plan names {planned_start}")
+    is_later = (instant_ms(start) or 0) > (instant_ms(planned_start) or 0)
+    if is_later and is_named:
+        raise _incident_time_error(run, f"Azure shows that it had begun by {planned_start}")
+    if is_later:
+        raise _incident_time_error(
+            run, f"the recovery was planned before {start}, at {planned_start}"
+        )
+
+
+def _incident_time_error(run: RunId, why: str) -> InputError:
+    return InputError(
+        f"naming the time of the incident of {run}: {why}; nothing was recorded",
+        hint=command("drengine status {}", run),
+    )

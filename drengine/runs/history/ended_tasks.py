@@ -1,0 +1,111 @@
+"""Find the manual tasks that a later run has made obsolete without comparing them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from drengine.engine.state.run import RunState, StepState, StepStatus
+from drengine.engine.state.tasks import UNTIL_SEARCHED, ManualTask
+from drengine.estate.recovery.outcome import SEARCHED_EVERYWHERE
+from drengine.estate.recovery.purpose import (
+    PROVES_COPY,
+    PROVES_PROTECTION,
+    RESTATES_TASKS,
+    RESTORES_RESOURCES,
+    steps_that,
+)
+from drengine.estate.recovery.read_tasks import tasks_of_step
+
+_RECOVERY_TASKS: Final = ("fail-over-", "left-out-", "revalidate-")
+"""How the ids of the tasks begin that bring databases online."""
+
+_GEO_RESTORE: Final = (
+    "az sql midb recover -g GROUP --mi INSTANCE -n DATABASE -r RECOVERABLE_DATABASE_ID"
+)
+
+
+class TaskEnding(NamedTuple):
+    """The run that has ended a task, and a note that says why."""
+
+    run: RunState
+    note: str
+
+
+def find_endings(
+    run: RunState, tasks: Sequence[ManualTask], follow_ups: Sequence[RunState]
+) -> Iterator[tuple[str, TaskEnding]]:
+    """Yield the sentence of each obsolete task of `run`, with its ending.
+
+    Parameters:
+        follow_ups: the follow-up runs after `run`, the oldest first.
+    """
+    for action in RESTATES_TASKS:
+        repeats = [later for later in follow_ups if _list_succeeded_steps(later, action)]
+        if not repeats:
+            continue
+        newest = repeats[-1]
+        # An earlier release has another id for the same sentence.
+        current = {
+            name for task in _list_tasks(newest, action) for name in (task.id, task.sentence)
+        }
+        note = f"run {newest.run} has checked this again, and lists what still applies"
+        for task in _list_tasks(run, action):
+            if current.isdisjoint((task.id, task.sentence)):
+                yield task.sentence, TaskEnding(newest, note)
+    for follow_up in filter(_has_found_everything, follow_ups):
+        note = f"run {follow_up.run} has found all consumers and databases working"
+        for task in filter(_ends_with_protection, tasks):
+            yield task.sentence, TaskEnding(follow_up, note)
+    for follow_up in filter(_has_searched_everywhere, follow_ups):
+        note = f"run {follow_up.run} has searched there, and compared the consumers that it found"
+        for task in tasks:
+            if UNTIL_SEARCHED in task.kinds:
+                yield task.sentence, TaskEnding(follow_up, note)
+
+
+def find_proved_copy(runs: Iterable[RunState], hsm: str) -> TaskEnding | None:
+    """Return the ending of the task about what only `hsm` has, if a run has proved its copy."""
+    for run in runs:
+        if _list_succeeded_steps(run, *PROVES_COPY):
+            return TaskEnding(run, f"run {run.run} has copied the keys and roles of {hsm}")
+    return None
+
+
+def has_worked_on(follow_up: RunState, task: ManualTask) -> bool:
+    """Whether a follow-up run may have created resources that a task's command creates."""
+    # The follow-up's steps are named after the kinds that they restore.
+    step_ids = steps_that(follow_up.first_record, RESTORES_RESOURCES)
+    steps = (follow_up.steps[step_id] for step_id in step_ids if step_id in task.kinds)
+    return any(step.sends > step.refused for step in steps)
+
+
+def _list_succeeded_steps(run: RunState, *actions: str) -> list[StepState]:
+    steps = (run.steps[step_id] for step_id in steps_that(run.first_record, actions))
+    # A step that a person marked as done has read nothing.
+    return [step for step in steps if step.status is StepStatus.SUCCEEDED and not step.marked_by]
+
+
+def _list_tasks(run: RunState, action: str) -> list[ManualTask]:
+    steps = _list_succeeded_steps(run, action)
+    return [task for step in steps for task in tasks_of_step(run, step)]
+
+
+def _has_found_everything(follow_up: RunState) -> bool:
+    """Whether a follow-up run found the estate protected, with nothing accepted as missing."""
+    return any(
+        step.outputs.get("protected") is True and not step.outputs.get("accepted")
+        for step in _list_succeeded_steps(follow_up, *PROVES_PROTECTION)
+    )
+
+
+def _has_searched_everywhere(follow_up: RunState) -> bool:
+    comparisons = _list_succeeded_steps(follow_up, *PROVES_PROTECTION)
+    return any(step.outputs.get(SEARCHED_EVERYWHERE) is True for step in comparisons)
+
+
+def _ends_with_protection(task: ManualTask) -> bool:
+    if task.kinds:
+        return False
+    # Plans of earlier releases give the geo-restore no kind.
+    return task.id.startswith(_RECOVERY_TASKS) or task.command == _GEO_RESTORE

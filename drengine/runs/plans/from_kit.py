@@ -1,0 +1,525 @@
+"""Complete a request for a plan from the kit: its runbook, inputs and objectives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from drengine.actions.lookup.inventory import read_inventory
+from drengine.common.addresses import backup_folder, hsm_name
+from drengine.common.canonical_json import Json, JsonObject
+from drengine.common.errors import DrError, InputError
+from drengine.common.ids import RunId, group_of
+from drengine.common.secret import USER_DELEGATION
+from drengine.common.shell import command
+from drengine.common.text import strip_quotes
+from drengine.common.times import instant_ms, utc_text
+from drengine.engine.journal.store import JournalStore
+from drengine.estate.backup_folders import folder_time_ms, primary_url
+from drengine.estate.candidate_hsm import CANDIDATE
+from drengine.estate.signed_estate import SignedEstate, parties_among
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.host.runbooks.library import shipped_runbook_names
+from drengine.host.sign_in import SignIn
+from drengine.kit.find import candidate_kits, find_kit
+from drengine.kit.format.config import Config, names_secret
+from drengine.kit.inventories import inventory_files
+from drengine.kit.kit import Kit
+from drengine.kit.open import KitUse, open_kit
+from drengine.kit.open_work import ACCEPT, IMPORT, OpenWork, previous_inventory_file
+from drengine.kit.options import KitOptions
+from drengine.kit.results import production_hsm_and_storage, production_hsm_name
+from drengine.kit.runbooks import Runbooks
+from drengine.kit.unpack import absolute_reference, domain_file, register_folder
+from drengine.kit.unsigned_recoveries import serving_here, unsigned_successors
+from drengine.runbook.durations import parse_duration
+from drengine.runbook.inputs import typed_inputs, with_own_names
+from drengine.runbook.types.runbook import Objectives, Runbook
+from drengine.runs.plans.choose_inventory import ChosenInventory, choose_inventory, read_back_to
+from drengine.runs.plans.follow_up import (
+    follows_recovery,
+    inventories_of_recovery,
+    loss_of,
+    recoveries_without_inventory,
+    with_inputs_of_recovery,
+)
+from drengine.runs.plans.make_plan import FromKit, PlanRequest, load_runbook
+from drengine.runs.plans.unsigned_changes import (
+    edit_marks,
+    inventory_marks,
+    recovery_marks,
+    unsigned_recovery_warnings,
+)
+
+STORAGE_INPUTS: Final = ("storage_identity", "storage_sas")
+_RECOVERY_POINTS: Final = ("backup.resolve", "hsm.standby")
+"""The discoveries from which the evidence measures the RPO."""
+
+
+@contextmanager
+def kit_for_planning(
+    home: Home, options: KitOptions | None, sign_in: SignIn, reporter: Reporter, hsm: str = ""
+) -> Iterator[Kit | None]:
+    """Open the kit for reading while the block runs; yield None if there is none.
+
+    A kit that this machine has joined earlier is opened only if it protects `hsm`.
+
+    Raises:
+        DrError: neither the kit nor a local copy is usable; the hint says how to plan without it.
+    """
+    with ExitStack() as stack:
+        kit = None
+        try:
+            kit_options = (
+                _find_kit_for_hsm(home, options, sign_in, reporter, hsm) if options else None
+            )
+            if kit_options:
+                kit = stack.enter_context(
+                    open_kit(home, kit_options, sign_in, KitUse.READ, reporter)
+                )
+        except DrError as error:
+            error.hint = (
+                f"{error.hint}\nTo plan without the kit, add --no-kit. A rebuild then needs a"
+                " custodian's copy of the security domain file."
+            ).strip()
+            raise
+        yield kit
+
+
+def _find_kit_for_hsm(
+    home: Home, options: KitOptions, sign_in: SignIn, reporter: Reporter, hsm: str
+) -> KitOptions | None:
+    """Return how to open the kit that protects an HSM; None if there is none."""
+    if kit_options := find_kit(home, options, reporter, hsm):
+        return kit_options
+    # The HSM may be a successor that this machine's copy of a joined kit doesn't have yet. So each
+    # such kit is opened, without asking for its fingerprint, before the search is repeated.
+    of_unsigned_recovery = None
+    for joined in candidate_kits(home, options).values():
+        without_prompt = replace(joined, words="", ask_words=None)
+        with suppress(DrError), open_kit(home, without_prompt, sign_in, KitUse.READ, SILENT) as kit:
+            if hsm.lower() in unsigned_successors(kit):  # it reads the signed ones, too
+                of_unsigned_recovery = joined
+    return find_kit(home, options, reporter, hsm) or of_unsigned_recovery
+
+
+def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> PlanRequest:
+    """Return the request with the kit's runbook, inputs and objectives.
+
+    It is unchanged if the kit doesn't protect its HSM.
+
+    Parameters:
+        use_shipped: don't replace a shipped runbook with the owners' own version of it.
+
+    Raises:
+        DrError: the runbook or an input is invalid, a follow-up run lacks its recovery, or a stored
+            SAS would be sent to a container that only an unsigned edit names.
+    """
+    source = request.runbook
+    runbook, _ = load_runbook(source)
+    defaults = runbook.defaults
+    if (
+        isinstance(source, str)
+        and not use_shipped
+        and kit.config.runbooks
+        and source in shipped_runbook_names()
+    ):
+        hsm = _hsm_of_request(kit, runbook, request)
+        if not hsm or is_of_estate(kit, hsm):
+            used = Runbooks(kit).choose(source, kit.reporter)
+            source = used.source
+            runbook = used.runbook
+            defaults = used.defaults
+    hsm = _hsm_of_request(kit, runbook, request)
+    if not hsm:
+        return replace(request, runbook=source)
+    if kit_for_hsm(kit, hsm) is None:
+        return request
+    is_follow_up = follows_recovery(runbook)
+    user_inputs = with_own_names(runbook, request.inputs)
+    if runbook.name_of("incident_at") and not is_follow_up:
+        target = hsm_name(str(user_inputs.get(runbook.name_of("target_hsm")) or ""))
+        switches_to = "" if runbook.name_of("container_url") else target
+        for warning in unsigned_recovery_warnings(kit, hsm, switches_to):
+            kit.reporter.warning(f"⚠ {warning}")
+
+    # The user's inputs take precedence over the kit's values, and these over the owners' defaults.
+    if is_follow_up:
+        kit_values = _follow_up_inputs(kit, runbook, request)
+        kit_values |= _last_inventory_input(kit, runbook, request)
+        kit_values |= _follow_up_storage(kit, runbook, request, hsm)
+    else:
+        kit_values = kit_inputs(kit, runbook, hsm, user_inputs)
+    for warning in replaced_default_warnings(defaults, kit_values):
+        kit.reporter.warning(f"⚠ {warning}")
+    extra_defaults = {
+        name: value for name, value in defaults.items() if name not in runbook.defaults
+    }
+    inputs = extra_defaults | kit_values | user_inputs
+    if runbook.name_of("container_url") not in user_inputs:
+        refuse_sas_for_edited_container(kit, runbook, inputs)
+    inherited = _inherited_inventories(kit, runbook, request) if is_follow_up else []
+    additions = kit_additions(kit, runbook, inputs, inherited=inherited)
+    return replace(request, runbook=source, inputs=inputs, kit=additions)
+
+
+def refuse_sas_for_edited_container(kit: Kit, runbook: Runbook, inputs: JsonObject) -> None:
+    """Refuse to send a stored SAS to a container that only an unsigned edit names.
+
+    Call this only if the user hasn't named the container.
+
+    Raises:
+        InputError: the plan would send the SAS of an input or of a runbook's default there.
+    """
+    values = {**runbook.defaults, **inputs}
+    edited = kit.effective_edits.get("container_url")
+    sas = values.get(runbook.name_of("storage_sas"))
+    if edited and values.get(runbook.name_of("container_url")) and names_secret(sas):
+        raise InputError(
+            f"the SAS {sas} would be sent to {edited}, which only an unsigned edit of"
+            " drengine.yaml names; nothing was sent",
+            hint="Name the container yourself with --input container_url=URL. The signed one is"
+            f" {kit.content.config.container_url}\nAn owner signs the edit with: drengine init",
+        )
+
+
+def kit_for_hsm(kit: Kit | None, hsm: str) -> Kit | None:
+    """Return the kit if it protects an HSM; otherwise say that it isn't used."""
+    if kit is None or is_of_estate(kit, hsm):
+        return kit
+    kit.reporter.notice(f"The kit isn't used for this plan: it doesn't protect {hsm}.")
+    return None
+
+
+def is_of_estate(kit: Kit, hsm: str) -> bool:
+    """Return whether a kit covers an HSM: the configured one, its standby, or a replacement.
+
+    A replacement counts even if no operator has signed the recovery that created it.
+    """
+    name = hsm.lower()
+    if name in (kit.config.hsm_name.lower(), kit.config.standby.lower()):
+        return True
+    return name == production_hsm_name(kit).lower() or name in unsigned_successors(kit)
+
+
+def replaced_default_warnings(defaults: JsonObject, found_inputs: JsonObject) -> Iterator[str]:
+    """Yield a warning for each default that differs from the value that was found."""
+    for name, value in defaults.items():
+        if str(found_inputs.get(name, value)).lower() != str(value).lower():
+            yield (
+                f"The input {name} is {found_inputs[name]}, not your runbook's default {value}."
+                f" To use that, add --input {name}={value}"
+            )
+
+
+def kit_additions(
+    kit: Kit,
+    runbook: Runbook,
+    inputs: JsonObject,
+    *,
+    inherited: Sequence[str] = (),
+    consulted: Sequence[str] = (),
+) -> FromKit:
+    """Return what a plan takes from the kit besides its inputs, and what no owner has signed.
+
+    Parameters:
+        inherited: the paths of the inventories that a follow-up takes from its recoveries.
+        consulted: the paths of other inventories from which inputs were taken.
+    """
+    values = {**runbook.defaults, **inputs}
+    file: Any = values.get(runbook.name_of("inventory"))
+    path = file.get("path") if isinstance(file, Mapping) else file
+    used_inventories = [str(path), *inherited] if path else inherited
+    identity = str(values.get(runbook.name_of("storage_identity")) or "")
+    marks = [*edit_marks(kit), *inventory_marks(kit, used_inventories, consulted, identity)]
+    if not follows_recovery(runbook):
+        hsm = strip_quotes(str(values.get(_hsm_input(runbook)) or ""))
+        marks += recovery_marks(kit, hsm, str(values.get(runbook.name_of("container_url")) or ""))
+    # Only the gate of a candidate compares roles and firewall settings with the signed ones.
+    known = kit.content.known if values.get(CANDIDATE) else parties_among(kit.content.known)
+    known_parties = (*known, kit.config.hsm)
+    signed = SignedEstate(
+        kit.id,
+        kit.version.number,
+        known_parties,
+        kit.config.consumers,
+        kit.address,
+        kit.config.named_servers,
+    )
+    return FromKit(signed, objectives_for(kit, runbook), tuple(dict.fromkeys(marks)))
+
+
+def objectives_for(kit: Kit, runbook: Runbook) -> Objectives:
+    """Return a runbook's RTO and RPO, replaced by the kit's where these apply.
+
+    The kit's RTO applies to a runbook for an incident. Its RPO applies if the runbook has an RPO,
+    or recovers from an incident with a backup or a standby.
+    """
+    kit_objectives = {name: parse_duration(text) for name, text in kit.config.objectives.items()}
+    rto_ms = runbook.objectives.rto_ms
+    rpo_ms = runbook.objectives.rpo_ms
+    # Planned work, such as a failback, keeps its own time limit.
+    if runbook.name_of("incident_at"):
+        rto_ms = kit_objectives.get("rto", rto_ms)
+    has_backup = any(discovery.source in _RECOVERY_POINTS for discovery in runbook.discovery)
+    if rpo_ms is not None or (has_backup and runbook.name_of("incident_at")):
+        rpo_ms = kit_objectives.get("rpo", rpo_ms)
+    return Objectives(rto_ms, rpo_ms)
+
+
+def _follow_up_inputs(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[str, Json]:
+    """Return the input `inventory` from the kit for a follow-up run that has none; else empty."""
+    name = runbook.name_of("inventory")
+    user_inputs = with_own_names(runbook, request.inputs)
+    if not name or user_inputs.get(name):
+        return {}
+    with kit.home.open() as store:
+        path = inventory_before_loss(kit, store, _followed_recovery(store, runbook, request))
+    return {name: path} if path else {}
+
+
+def _last_inventory_input(kit: Kit, runbook: Runbook, request: PlanRequest) -> dict[str, Json]:
+    """Return the input `inventory_at_loss` if the kit has a later one than the recovery's."""
+    name = runbook.name_of("inventory_at_loss")
+    if not name:
+        return {}
+    with kit.home.open() as store:
+        recovery = _followed_recovery(store, runbook, request)
+        reference = store.first_record(recovery)["inputs"].get("inventory")
+        if not reference or not store.has_object(reference["sha256"]):
+            return {}
+        used_ms = instant_ms(read_inventory(store, reference).get("taken_at")) or 0
+        last = _find_inventory_before(kit, *loss_of(store, recovery))
+    return {name: last.path} if last and last.taken_ms > used_ms else {}
+
+
+def _follow_up_storage(
+    kit: Kit, runbook: Runbook, request: PlanRequest, hsm: str
+) -> dict[str, Json]:
+    """Return the kit's backup container and its identity or SAS, as inputs of a follow-up run.
+
+    The result is empty if the user or the recovery supplies any of these. A triage supplies none.
+    """
+    with kit.home.open() as store:
+        inputs = _inputs_with_recovery(store, runbook, request)
+    if any(inputs.get(runbook.name_of(name)) for name in ("container_url", *STORAGE_INPUTS)):
+        return {}
+    values = {"container_url": config_for(kit, hsm).container_url, **storage_inputs(kit, hsm, "")}
+    by_own_name = {runbook.name_of(name): value for name, value in values.items() if value}
+    return {name: value for name, value in by_own_name.items() if name}
+
+
+def _inputs_with_recovery(
+    store: JournalStore, runbook: Runbook, request: PlanRequest
+) -> JsonObject:
+    """Return a request's inputs, completed from the recovery that it follows."""
+    user_inputs = with_own_names(runbook, request.inputs)
+    user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe, readable only once
+    return with_inputs_of_recovery(store, runbook, user_inputs, request.find_run)
+
+
+def _followed_recovery(store: JournalStore, runbook: Runbook, request: PlanRequest) -> RunId:
+    """Return the recovery that a request follows."""
+    return RunId(str(_inputs_with_recovery(store, runbook, request)[runbook.name_of("recovery")]))
+
+
+def _inherited_inventories(kit: Kit, runbook: Runbook, request: PlanRequest) -> list[str]:
+    """Return the paths of the inventories that a follow-up takes from its recoveries."""
+    with kit.home.open() as store:
+        return inventories_of_recovery(store, _followed_recovery(store, runbook, request))
+
+
+def _hsm_input(runbook: Runbook) -> str:
+    """Return the input that names the existing HSM; empty if the runbook creates its own."""
+    if runbook.name_of("location") and runbook.name_of("custodians"):
+        return ""  # like `mhsm-practice`, it creates and purges its own source HSM
+    if runbook.name_of("source_hsm"):
+        return runbook.name_of("source_hsm")
+    if runbook.name_of("location"):
+        return ""  # the runbook creates its target
+    return runbook.name_of("target_hsm")
+
+
+def _hsm_of_request(kit: Kit, runbook: Runbook, request: PlanRequest) -> str:
+    """Return the name of the existing HSM that a request is about; empty if there is none.
+
+    It comes from the recovery that a follow-up run follows, else from the inputs, else it is the
+    kit's production HSM.
+
+    Raises:
+        InputError: for a follow-up run, this state directory lacks a recovery that it needs.
+    """
+    user_inputs = with_own_names(runbook, request.inputs)
+    name = _hsm_input(runbook)
+    if not name:
+        return ""
+    if follows_recovery(runbook):
+        user_inputs.pop(runbook.name_of("inventory"), None)  # it may be a pipe, readable only once
+        inputs = _complete_follow_up_inputs(kit, runbook, replace(request, inputs=user_inputs))
+        target = str(inputs.get(runbook.name_of("target_hsm")))
+        return target if is_of_estate(kit, target) else str(inputs[name])
+    typed = user_inputs.get(name) or runbook.inputs[name].default
+    if typed:
+        return hsm_name(strip_quotes(str(typed)))
+    return serving_here(kit).hsm if runbook.name_of("incident_at") else production_hsm_name(kit)
+
+
+def _complete_follow_up_inputs(
+    kit: Kit, runbook: Runbook, request: PlanRequest
+) -> Mapping[str, Json]:
+    """Return the inputs of a follow-up run, completed from its recovery.
+
+    Raises:
+        InputError: this state directory lacks the recovery, or an earlier recovery after which the
+            estate wasn't protected again.
+    """
+    open_work = OpenWork.read(kit)
+    with kit.home.open() as store:
+
+        def unprotected_elsewhere(hsm: str) -> list[str]:
+            """Return other machines' recoveries that led to an HSM and still lack protection."""
+            runs = (outcome.recovery for outcome in open_work.unprotected_recoveries(hsm))
+            return [run for run in runs if not store.exists(RunId(run))]
+
+        try:
+            inputs = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
+        except InputError as error:
+            for run in unprotected_elsewhere(production_hsm_name(kit)):
+                error.hint += f"\nTo get a recovery from another machine: {command(IMPORT, run)}"
+            raise
+        # What the earlier loss took away is in no later inventory.
+        if runs := unprotected_elsewhere(str(inputs[_hsm_input(runbook)])):
+            raise InputError(
+                f"the estate wasn't protected again after {', '.join(runs)}, which ran on another"
+                " machine, so this plan would miss what was lost then; nothing was sent",
+                hint=f"Run this, and plan again: {'; '.join(command(IMPORT, run) for run in runs)}"
+                f"\nIf that can't be imported: {command(ACCEPT, runs[0])}"
+                "\nIf the kit is down, plan with --no-kit, and again when it is back.",
+            )
+    return inputs
+
+
+def kit_inputs(kit: Kit, runbook: Runbook, hsm: str, given: JsonObject) -> dict[str, Json]:
+    """Return the kit's values for the inputs that a runbook declares and that are not given."""
+    config = config_for(kit, hsm, is_lost=bool(runbook.name_of("incident_at")))
+
+    def lacks(standard_name: str) -> bool:
+        """Return whether the runbook declares an input, and no value is given for it."""
+        name = runbook.name_of(standard_name)
+        return bool(name) and name not in given
+
+    values: dict[str, Json] = {
+        **config.check,
+        _hsm_input(runbook): hsm,
+        "container_url": config.container_url,
+        "rpo_ms": config.objectives.get("rpo"),
+    }
+    preset = {**runbook.defaults, **given}
+    if not any(preset.get(runbook.name_of(name)) for name in STORAGE_INPUTS):
+        values |= storage_inputs(kit, hsm, str(given.get(runbook.name_of("container_url")) or ""))
+    if lacks("sd_file") and kit.content.domain:
+        values["sd_file"] = str(domain_file(kit))
+    if lacks("register"):
+        values["register"] = str(register_folder(kit) or "")
+    if lacks("previous_inventory"):
+        values["previous_inventory"] = str(previous_inventory_file(kit, hsm) or "")
+    is_for_standby = lacks("standby_hsm") and config.standby.lower() not in ("", hsm.lower())
+    inventory = None
+    if lacks("inventory") or is_for_standby:
+        inventory = _choose_kit_inventory(kit, runbook, hsm, given)
+    if inventory:
+        values["inventory"] = inventory.path
+    if is_for_standby:
+        values["standby_hsm"] = config.standby
+    if is_for_standby and inventory:
+        for standby in inventory.read().get("standbys") or ():
+            if str(standby.get("name")).lower() == config.standby.lower():
+                values["resource_group"] = group_of(str(standby.get("id")))
+    return {
+        runbook.name_of(name): value
+        for name, value in values.items()
+        if name and value not in (None, "") and lacks(name)
+    }
+
+
+def config_for(kit: Kit, hsm: str, *, is_lost: bool = False) -> Config:
+    """Return the kit's configuration for an HSM.
+
+    If a recovery made it the production HSM, the backup container and the storage identity are
+    those that the recovery gave it.
+
+    Parameters:
+        is_lost: the HSM's newest backups are needed, so this machine's unsigned recoveries count
+            even if the kit already names the HSM as the production HSM.
+    """
+    production = production_hsm_and_storage(kit)
+    if is_lost or production.hsm.lower() != hsm.lower():
+        on_this_machine = serving_here(kit)
+        if on_this_machine.hsm.lower() == hsm.lower():
+            production = on_this_machine
+    storage_overrides: Mapping[str, Any] = (
+        production.storage if production.hsm.lower() == hsm.lower() else {}
+    )
+    return replace(kit.config, **storage_overrides)
+
+
+def storage_inputs(kit: Kit, hsm: str, container_url: str) -> dict[str, Json]:
+    """Return the input `storage_identity` from the kit, or else `storage_sas`.
+
+    A stored SAS is only for the kit's own container: for another one, the result is empty. An
+    empty `container_url` means the HSM's current container.
+    """
+    config = config_for(kit, hsm)
+    if config.storage_identity:
+        return {"storage_identity": config.storage_identity}
+    urls = (container_url or config.container_url, kit.config.container_url)
+    is_kit_container = len({primary_url(url).rstrip("/").lower() for url in urls}) == 1
+    if is_kit_container or config.storage_sas == USER_DELEGATION:
+        return {"storage_sas": absolute_reference(kit, config.storage_sas)}
+    return {}
+
+
+def _choose_kit_inventory(
+    kit: Kit, runbook: Runbook, hsm: str, given: JsonObject
+) -> ChosenInventory | None:
+    """Return the kit's inventory that fits the inputs `incident_at` and `backup`; None if none.
+
+    A runbook that undoes a restore gets none unless the time of the incident is given.
+    """
+    name = runbook.name_of("incident_at")
+    now = utc_text(kit.home.clock().now_ms())
+    parsed = typed_inputs(runbook, {name: given[name]} if given.get(name) else {}, now=now)
+    began_ms = instant_ms(parsed.get(name))
+    if began_ms is None and runbook.name_of("restored_by"):
+        return None  # the newest one may show the result of the restore that is to be undone
+    backup_ms = folder_time_ms(backup_folder(str(given.get("backup") or "")))
+    skip = partial(kit.skip, f"an inventory of {hsm}")
+    inventories = read_back_to(inventory_files(kit, hsm), hsm, (began_ms, backup_ms), skip)
+    return choose_inventory([*inventories], backup_ms, began_ms)
+
+
+def inventory_before_loss(kit: Kit, store: JournalStore, recovery: RunId) -> str:
+    """Return the path of the kit's newest signed inventory from before a recovery's loss.
+
+    This is for the follow-up of a recovery that had no inventory, as when the kit was down. If it
+    also covers earlier recoveries, the loss is that of the oldest one without an inventory. The
+    path is empty if the kit has none, or if each recovery had its own.
+    """
+    without_inventory = recoveries_without_inventory(store, recovery)
+    if not without_inventory:
+        return ""
+    inventory = _find_inventory_before(kit, *loss_of(store, without_inventory[-1]))
+    return inventory.path if inventory else ""
+
+
+def _find_inventory_before(kit: Kit, hsm: str, lost_ms: int) -> ChosenInventory | None:
+    """Return the kit's newest signed inventory of an HSM from before its loss, if it has one."""
+    skip = partial(kit.skip, f"an inventory of {hsm}")
+    for inventory in read_back_to(inventory_files(kit, hsm), hsm, (lost_ms - 1,), skip):
+        if 0 < inventory.taken_ms < lost_ms:  # a later one can't show what the loss took away
+            return inventory
+    return None

@@ -1,0 +1,430 @@
+"""Create a plan from a runbook and its inputs, and check its steps against the current state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, cast
+
+from drengine import __version__
+from drengine.actions.action import StepContext
+from drengine.actions.hsm.create import retention_in
+from drengine.actions.lookup.cached_reads import CachedReads
+from drengine.actions.lookup.inventory import read_inventory
+from drengine.actions.registry import REGISTRY
+from drengine.azure.blocking_calls import run_in_loop
+from drengine.azure.read_timeouts import IF_ONLY_SLOW
+from drengine.ceremony.domain_file import domain_reference
+from drengine.common.canonical_json import Json, JsonObject, canonical, plain
+from drengine.common.errors import AzureError, InputError, InputFileError, NoResponse
+from drengine.common.gather import gather
+from drengine.common.ids import RunId
+from drengine.common.times import utc_text
+from drengine.driver.create_run import reserved_targets
+from drengine.driver.rule_checks import check_permissions, evaluate_planned_guards
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.notes import FoundLoss
+from drengine.estate.signed_estate import KIT, SignedEstate
+from drengine.host.commands.needs import command_findings
+from drengine.host.connect import inventory_in, signed_in, store_input_file
+from drengine.host.home import Home
+from drengine.host.reporter import SILENT, Reporter
+from drengine.host.runbooks.library import Document, Library, catalogue, find_document
+from drengine.host.secrets import SecretResolver
+from drengine.host.sign_in import SignIn
+from drengine.host.store import find_run
+from drengine.runbook.inputs import with_own_names
+from drengine.runbook.planning import planner
+from drengine.runbook.types.catalogue import Repeat
+from drengine.runbook.types.findings import Findings
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.plan_summary import ComparedOption, RequestSummary
+from drengine.runbook.types.runbook import Objectives, Runbook, RunClass
+from drengine.runbook.types.unsigned_values import UNSIGNED, Mark
+from drengine.runs.history.recoveries import replaced_warning
+from drengine.runs.plans.choose_inventory import with_previous_inventory
+from drengine.runs.plans.follow_up import with_inputs_of_recovery
+from drengine.runs.plans.incident_time import check_incident
+from drengine.runs.plans.past_run import past_lineage, past_run
+from drengine.runs.plans.routine import check_class
+from drengine.runs.plans.stated_loss import with_stated_loss
+from drengine.runs.status.auto_heal import outage_summary
+
+_LONGEST_ABOUT: Final = 200
+_SERVER_ERRORS: Final = 500
+_OUTAGE_HINT: Final = (
+    "Nothing was changed. Check Azure Service Health, and plan again when the service responds."
+    " If a region is lost, start with: drengine recover"
+)
+_STORAGE_INPUTS: Final = {"storage_identity", "storage_sas"}
+_STORAGE_HINT: Final = (
+    "\n  one of these two is also needed, so that the HSM can reach the backups:\n   "
+    " 'storage_identity': a user-assigned identity, as az identity list --query '[].id' shows\n  "
+    "  'storage_sas': mint:user-delegation, which creates a SAS with your account"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class FromKit:
+    """What a kit adds to a plan besides inputs. The objectives replace those of the runbook."""
+
+    signed: SignedEstate
+    objectives: Objectives
+    marks: tuple[Mark, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PlanRequest:
+    """What to plan.
+
+    Attributes:
+        runbook: a path, the name of a shipped runbook, or a file that was already read.
+        about: free text for the report: `reference`, `purpose`, `objectives_by`.
+        find_run: resolves an input that names an earlier run. The command line passes its own
+            function, which refuses an ambiguous `@latest`.
+        kit: set by `with_kit`.
+        ways: the recovery options that `recover` compared, for the first gate.
+        incident_is_latest: the loss may have begun before the input `incident_at`.
+        loss: what `recover` found about the loss, for the incident's report.
+    """
+
+    runbook: str | Document
+    run_class: RunClass
+    inputs: JsonObject = field(default_factory=dict)
+    about: Mapping[str, str] = field(default_factory=dict)
+    find_run: Callable[[JournalStore, str], RunId] = find_run
+    kit: FromKit | None = None
+    ways: tuple[ComparedOption, ...] = ()
+    incident_is_latest: bool = False
+    loss: FoundLoss | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Planned:
+    """A plan, and what the checks of its steps find now.
+
+    Attributes:
+        findings: by step.
+        clock_begins_now: no incident time was given, so the RTO counts from the plan's creation.
+        targets: what the run will reserve.
+    """
+
+    plan: Plan
+    runbook: Runbook
+    findings: Mapping[str, Findings]
+    clock_begins_now: bool
+    targets: list[str]
+
+    @property
+    def blocking(self) -> dict[str, Findings]:
+        """The findings that would block a step; steps without any are left out."""
+        return self._findings(holds=False)
+
+    @property
+    def warnings(self) -> dict[str, Findings]:
+        """The findings that only warn; steps without any are left out."""
+        return self._findings(holds=True)
+
+    @property
+    def reminders(self) -> Findings:
+        """What people must do before the run, each once."""
+        by_rule = {
+            finding.rule: finding
+            for findings in self.findings.values()
+            for finding in findings
+            if finding.is_reminder
+        }
+        return tuple(by_rule.values())
+
+    def _findings(self, *, holds: bool) -> dict[str, Findings]:
+        """Return by step the warnings if `holds`, else the blocking findings; never reminders."""
+        by_step = {}
+        for step, findings in self.findings.items():
+            selected = tuple(
+                finding
+                for finding in findings
+                if finding.holds is holds and not finding.is_reminder
+            )
+            if selected:
+                by_step[step] = selected
+        return by_step
+
+
+def make_plan(
+    home: Home, request: PlanRequest, sign_in: SignIn, reporter: Reporter = SILENT
+) -> Planned:
+    """Read the state in Azure and return the plan. Nothing is changed in Azure.
+
+    Raises:
+        DrError: the runbook or an input is invalid, or Azure can't be read.
+    """
+    runbook, library = load_runbook(request.runbook)
+    if request.kit:
+        runbook = replace(runbook, objectives=request.kit.objectives)
+    check_class(request.run_class, runbook, library.by_name)
+    request = replace(request, inputs=with_own_names(runbook, request.inputs))
+    with home.open() as store, _hinting_at_storage_inputs(runbook, request.inputs):
+        inputs = with_inputs_of_recovery(store, runbook, request.inputs, request.find_run)
+        if request.kit is None:  # a kit supplies the previous inventory and the acceptances
+            inputs = with_previous_inventory(home, store, runbook, inputs)
+        request = replace(request, inputs=with_recorded_retention(store, runbook, inputs))
+        with _hinting_at_outage(request.run_class):
+            return run_in_loop(
+                _discover_and_check(home, store, request, runbook, library, sign_in, reporter)
+            )
+
+
+async def _discover_and_check(
+    home: Home,
+    store: JournalStore,
+    request: PlanRequest,
+    runbook: Runbook,
+    library: Library,
+    sign_in: SignIn,
+    reporter: Reporter,
+) -> Planned:
+    """Sign in, plan the runbook, and evaluate the guards and permissions of its steps.
+
+    A guard that fails becomes a finding of the result. Findings about the whole run are listed
+    under the first step that changes something.
+
+    Raises:
+        DrError: an input is invalid, the incident is in the future, or Azure can't be read.
+    """
+    clock = home.clock()
+    stated_inputs = with_stated_loss(store, runbook, request.inputs)
+    async with (
+        signed_in(
+            home,
+            sign_in,
+            reporter,
+            only_reads=request.run_class is RunClass.TABLETOP,
+            inputs=stated_inputs,
+            inventory=inventory_in(stated_inputs, store),
+            signed_ids=request.kit.signed.known if request.kit else (),
+            silence=sign_in.silence,
+            is_urgent=request.run_class is RunClass.INCIDENT,
+            manager_outage_seconds=120,
+        ) as session,
+        reporter.reading("reading Azure for the plan"),
+    ):
+        context = StepContext(
+            run=RunId(""),
+            root=RunId(""),
+            step="",
+            run_class=request.run_class,
+            cloud=CachedReads(session.cloud),  # the checks see the same state as the discovery
+            where=session.identity,
+            objects=store,
+            secret=SecretResolver(reporter=reporter),
+            now_ms=clock.now_ms(),
+            past_run=lambda text: past_run(store, request.find_run(store, text)),
+            past_lineage=partial(past_lineage, store),
+            signed=request.kit.signed if request.kit else SignedEstate(),
+        )
+        discovered: dict[tuple[str, bytes], Json] = {}
+
+        async def discover(source: str, values: JsonObject) -> Json:
+            # A child runbook often repeats a discovery of its parent, and must get the same result.
+            key = (source, canonical(values))
+            if key not in discovered:
+                discovered[key] = plain(
+                    await REGISTRY.discoverers[source](replace(context, values=values))
+                )
+            return discovered[key]
+
+        plan = await planner.make_plan(
+            runbook=runbook,
+            given=with_domain_reference(runbook, request.inputs),
+            run_class=request.run_class,
+            cloud=session.identity,
+            created_at=utc_text(clock.now_ms()),
+            tool_version=__version__,
+            load=library.by_name,
+            discover=discover,
+            read_file=partial(store_input_file, store),
+            allow_lab_names=session.identity.lab,
+            catalogue=catalogue(),
+        )
+        plan = replace(plan, summary={**plan.summary, **_summarize_request(request, home)})
+        check_incident(plan, clock.now_ms())
+        root = replace(context, run=plan.run_id, root=plan.run_id)
+        check_arguments = (REGISTRY, runbook, plan.root, root, library.by_name)
+        findings, permission_findings = await gather(
+            evaluate_planned_guards(*check_arguments), check_permissions(*check_arguments)
+        )
+    of_whole_run = (
+        *replaced_warning(store, runbook, plan),
+        *session.warnings,
+        *permission_findings,
+    )
+    additions = [
+        *command_findings(plan, library.from_part).items(),
+        (_first_changing_step(runbook), of_whole_run),
+    ]
+    begins_now = _clock_begins_now(plan, runbook, request)
+    if plan.summary.get("key_path"):
+        findings_json = [finding.to_json() for of_step in findings.values() for finding in of_step]
+        outage = outage_summary(findings_json, plan.root.discovery, is_assumed=begins_now)
+        plan = replace(plan, summary={**plan.summary, **outage})
+    targets = reserved_targets(plan, library.from_part, REGISTRY.actions)
+    return Planned(plan, runbook, _prepend_findings(findings, additions), begins_now, targets)
+
+
+def load_runbook(source: str | Document) -> tuple[Runbook, Library]:
+    """Return a runbook, and the library that finds its child runbooks."""
+    document = find_document(source) if isinstance(source, str) else source
+    library = Library(catalogue(), Path(document.file).parent, document.children)
+    return library.load(document), library
+
+
+def with_recorded_retention(
+    store: JournalStore, runbook: Runbook, inputs: JsonObject
+) -> JsonObject:
+    """Return the inputs with the inventory's soft-delete retention, unless one is given.
+
+    It is added only if a gate shows it to an approver, by the rule `like-source`. The retention
+    can't be changed later, and Terraform replaces an imported HSM if it differs.
+    """
+    name = runbook.name_of("soft_delete_days")
+    if not name or name in inputs or name in runbook.defaults:
+        return inputs
+    is_shown = any(step.gate and "like-source" in step.gate.rules for step in runbook.steps)
+    path = inputs.get(runbook.name_of("inventory"))
+    if not is_shown or not isinstance(path, str):
+        return inputs
+    with suppress(InputFileError):  # the planner reports it, with the input's name
+        if days := retention_in(read_inventory(store, store_input_file(store, path))):
+            return {**inputs, name: days}
+    return inputs
+
+
+def with_domain_reference(runbook: Runbook, inputs: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the inputs with `sd_file` as `FILE#NAME` if it is a Terraform state or output.
+
+    Only that security domain is then stored with the run, not the whole file.
+
+    Raises:
+        DomainError: the file has no domain, or several and none of the source HSM.
+    """
+
+    def value_of(standard_name: str) -> Json:
+        name = runbook.name_of(standard_name)
+        if not name:
+            return None
+        return inputs.get(name) or runbook.inputs[name].default
+
+    path = value_of("sd_file")
+    hsm = str(value_of("source_hsm") or "")
+    if not isinstance(path, str):
+        return inputs
+    reference = domain_reference(path, hsm)
+    if reference == path:
+        return inputs
+    return {**inputs, runbook.name_of("sd_file"): reference}
+
+
+@contextmanager
+def _hinting_at_storage_inputs(runbook: Runbook, inputs: JsonObject) -> Iterator[None]:
+    """Extend an `InputError` from the block with how to set `storage_identity` or `storage_sas`.
+
+    This applies only if the runbook takes both, neither is given, and no recovery supplies them.
+    """
+    try:
+        yield
+    except InputError as error:
+        storage = [runbook.name_of(name) for name in _STORAGE_INPUTS]
+        is_filled_in = runbook.name_of("recovery")
+        if all(storage) and not is_filled_in and not any(inputs.get(name) for name in storage):
+            error.message += _STORAGE_HINT
+        raise
+
+
+@contextmanager
+def _hinting_at_outage(run_class: RunClass) -> Iterator[None]:
+    """Give a next step to a server error from the block that has none.
+
+    A routine run is left out: the daily check reports the error with its own advice.
+    """
+    try:
+        yield
+    except AzureError as error:
+        is_outage = isinstance(error, NoResponse) or error.status >= _SERVER_ERRORS
+        if is_outage and not error.hint and run_class is not RunClass.ROUTINE:
+            error.hint = _OUTAGE_HINT
+        if isinstance(error, NoResponse):
+            error.hint = f"{error.hint} {IF_ONLY_SLOW}".strip()
+        raise
+
+
+def _summarize_request(request: PlanRequest, home: Home) -> RequestSummary:
+    """Return what a plan's summary records of its request, such as the kit and who planned it.
+
+    Raises:
+        InputError: a free text is longer than a line, or has an invisible character.
+    """
+    summary = cast("RequestSummary", check_about(request.about))  # keyed by the options of `plan`
+    if request.kit:
+        summary[KIT] = request.kit.signed.to_json()
+    if request.kit and request.kit.marks:
+        summary[UNSIGNED] = [mark.to_json() for mark in request.kit.marks]
+    if request.ways:
+        summary["ways"] = [*request.ways]
+    if request.loss:
+        summary["loss"] = asdict(request.loss)
+    if request.incident_is_latest:
+        summary["incident_is_latest"] = True
+    summary["planned_by"] = home.user
+    return summary
+
+
+def check_about(about: Mapping[str, str]) -> dict[str, str]:
+    """Return the free texts of a run that are not empty.
+
+    Raises:
+        InputError: a text is longer than a line, or has an invisible character.
+    """
+    for name, text in about.items():
+        option = name.replace("_", "-")
+        if len(text) > _LONGEST_ABOUT or len(text.splitlines()) > 1:
+            raise InputError(f"--{option} takes one line of at most {_LONGEST_ABOUT} characters")
+        if hidden := [char for char in text if not char.isprintable()]:
+            raise InputError(
+                f"--{option} has the invisible character U+{ord(hidden[0]):04X}",
+                hint="Type the text again: the character was copied with it.",
+            )
+    return {name: text for name, text in about.items() if text}
+
+
+def _first_changing_step(runbook: Runbook) -> str:
+    """Return the id of the first unconditional step that sends a change, else the first step's."""
+    for step in runbook.steps:
+        action = REGISTRY.actions.get(step.action)
+        if action and action.spec.repeat is not Repeat.READ and step.when is None:
+            return step.id
+    return runbook.steps[0].id
+
+
+def _prepend_findings(
+    by_step: dict[str, Findings], additions: list[tuple[str, Findings]]
+) -> dict[str, Findings]:
+    """Return the findings by step, with each addition before the step's other findings."""
+    for step, findings in additions:
+        if findings:
+            by_step = {**by_step, step: (*findings, *by_step.get(step, ()))}
+    return by_step
+
+
+def _clock_begins_now(plan: Plan, runbook: Runbook, request: PlanRequest) -> bool:
+    """Return whether the RTO counts from the plan's creation, because no time was given."""
+    has_time = plan.root.inputs.get("incident_at") is not None
+    return has_time and lacks_incident_time(runbook, request.inputs)
+
+
+def lacks_incident_time(runbook: Runbook, inputs: JsonObject) -> bool:
+    """Return whether the runbook takes the time of the incident, and the inputs don't give one."""
+    name = runbook.name_of("incident_at")
+    return bool(name) and with_own_names(runbook, inputs).get(name, "now") == "now"

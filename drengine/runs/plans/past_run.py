@@ -1,0 +1,102 @@
+"""Read earlier runs in the state directory, for a plan that depends on their results."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from drengine.actions.action import PastRun
+from drengine.actions.lookup.lineage import lineage_of_run
+from drengine.actions.shapes.plan import as_discovered
+from drengine.common.errors import DrError, InputError
+from drengine.common.ids import RunId, root_of
+from drengine.common.times import instant_ms
+from drengine.driver.context import steps_by_action
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.run_state import read_state
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.estate.hsm.lineage import Lineage
+from drengine.runbook.types.known_inputs import KnownValues
+from drengine.runbook.types.plan import Plan
+from drengine.runs.history.planned_steps import runbook_of
+
+
+def past_run(store: JournalStore, run: RunId) -> PastRun:
+    """Return an earlier run, with the discovery results of its plan.
+
+    Raises:
+        InputError: this version can't read its plan.
+    """
+    state = read_state(store, run)
+    runbook = runbook_of(store, state)
+    if runbook is None:
+        raise InputError(
+            f"the plan of run {state.run} can't be read; nothing was sent",
+            hint="This version may not know its runbook. Plan without that run.",
+        )
+    plan = Plan.from_json(store.get_document(root_of(state.run), "plan"))
+    discovery = plan.part(tuple(state.first_record["path"])).discovery
+    incident_at = _find_incident_time(store.read(run), plan)
+    return PastRun(
+        state, steps_by_action(runbook, state), as_discovered(KnownValues(discovery)), incident_at
+    )
+
+
+def _find_incident_time(records: Iterable[Record], plan: Plan) -> str:
+    """Return the time of the incident that a person has named last; empty if no one has."""
+    planned = plan.root.inputs.get("incident_at")
+    # If no one named a time, the input defaults to the plan's creation, which doesn't count.
+    times = [planned] if instant_ms(planned) != instant_ms(plan.created_at) else []
+    times += [record.body.get("incident_at") for record in records if record.type is R.NOTE]
+    return next((str(time) for time in reversed(times) if time), "")
+
+
+def past_lineage(store: JournalStore, hsm: str) -> Lineage:
+    """Return the predecessors and restore points of an HSM, from the journals in a store.
+
+    Predecessors are the HSMs that it has replaced. A restore point is the backup that Azure
+    requires before a restore. Damaged journals are skipped.
+    """
+    by_target: dict[str, list[RunId]] = {}
+    for run, inputs in _runs_with_inputs(store):
+        by_target.setdefault(str(inputs.get("target_hsm")).lower(), []).append(run)
+    lineage = Lineage()
+    # A run can reveal a predecessor, whose runs are read in the next round.
+    while True:
+        runs = [run for name in lineage.names(hsm) for run in by_target.pop(name, ())]
+        if not runs:
+            return lineage
+        for run in runs:
+            with suppress(DrError):  # a damaged journal must not block a recovery
+                lineage |= _lineage_of(store, run)
+
+
+def _runs_with_inputs(store: JournalStore) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
+    """Yield each run that may have restored or taken over an HSM, with its inputs.
+
+    Left out are root runs without a `target_hsm`, runs for a single failover group or consumer, and
+    runs that can't be read.
+    """
+    with_target = set(store.search_first_records(b'"target_hsm":'))
+    for row in store.runs():
+        if row.run == root_of(row.run) and row.run not in with_target:
+            continue  # such as years of daily checks
+        with suppress(DrError):
+            inputs = store.first_record(row.run)["inputs"]
+            if inputs.keys().isdisjoint(("group", "consumer")):
+                yield row.run, inputs
+
+
+def _lineage_of(store: JournalStore, run: RunId) -> Lineage:
+    """Return the predecessors and restore points that a run shows; none without its runbook."""
+    state = read_state(store, run)
+    runbook = runbook_of(store, state)
+    if runbook is None:
+        return Lineage()
+    # A step that was repeated has taken several backups, and its state has only the last one.
+    outputs: list[Any] = [record.body.get("outputs") or {} for record in store.read(run)]
+    backup_folders = {str(output["folder"]) for output in outputs if output.get("folder")}
+    inputs = state.first_record["inputs"]
+    return lineage_of_run(inputs, steps_by_action(runbook, state), backup_folders)

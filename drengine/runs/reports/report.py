@@ -1,0 +1,78 @@
+"""Write the report and the evidence folder of a run."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from drengine.common.ids import RunId
+from drengine.engine.journal.store import JournalStore
+from drengine.evidence.bundle.folder import read_sources, write_evidence
+from drengine.evidence.bundle.scenario import scenario_document
+from drengine.evidence.corrective_actions_store import read_actions_document
+from drengine.evidence.report.render import render_html
+from drengine.host.home import Home
+from drengine.runs.status.notices import closed_tasks
+from drengine.runs.status.result import verdict_of
+from drengine.runs.status.view import read_run
+
+
+def write_report(home: Home, run: RunId, out: Path, test_every_ms: int | None = None) -> Path:
+    """Write a run's journals, plan, facts, report and checksums to a new folder, and return it.
+
+    Parameters:
+        test_every_ms: how often the scenario is tested; the report then shows the next due date.
+
+    Raises:
+        InputError: `out` exists and is not an empty folder.
+        JournalDamaged: a journal of the run doesn't verify.
+    """
+    with home.open(only_reads=True) as store:
+        actions = actions_document(home, store, run, test_every_ms)
+        return write_evidence(store, run, out, actions=actions)
+
+
+def report_page(home: Home, store: JournalStore, run: RunId) -> str:
+    """Return the current report of a run as HTML."""
+    return render_html(read_sources(store, run).facts(), actions_document(home, store, run))
+
+
+def actions_document(
+    home: Home, store: JournalStore, run: RunId, test_every_ms: int | None = None
+) -> dict[str, Any]:
+    """Return the content of `actions.json`: corrective actions, and tests of the run's scenario."""
+    return {
+        **read_actions_document(home.folder),
+        "run": str(run),
+        # Verifiers that auditors already have refuse a new member at the top level.
+        "tests": {
+            **scenario_document(store, run, test_every_ms),
+            **_protection_since_end(store, run),
+        },
+    }
+
+
+def _protection_since_end(store: JournalStore, run: RunId) -> dict[str, Any]:
+    """Return `{"protection": ...}`, which says how well the estate is protected after a recovery.
+
+    The mapping is empty for other runs, before the run has ended, and if its evidence can't be
+    read.
+    """
+    view = read_run(store, run)
+    if view.protection is None:
+        return {}
+    run_result = verdict_of(store, view)
+    if run_result is None:
+        return {}
+    reasons = closed_tasks(view)
+    closed_records = [task for task in view.manual_tasks if task.id in reasons]
+    closed = [{"task": task.sentence, "why": reasons[task.id]} for task in closed_records]
+    # The first lines are the key count and the listeners, which get members of their own below.
+    lines = [line for line in run_result.results if line not in run_result.first_lines]
+    protection = {"state": run_result.protection, "lines": lines, "closed": closed}
+    if run_result.key_count:
+        protection["key_count"] = str(run_result.key_count)
+        protection["headline"] = run_result.headline
+    if run_result.listeners:
+        protection["listeners"] = list(run_result.listeners)
+    return {"protection": protection | {"reservation": run_result.reservation}}

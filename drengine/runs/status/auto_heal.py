@@ -1,0 +1,339 @@
+"""Estimate whether databases regain access to their key within Azure's auto-heal window.
+
+The deadline is the earliest one that `drengine.estate.consumers.auto_heal` defines. After it, the
+failover group, the point-in-time history and the retention policies may be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, cast
+
+from drengine.actions.rules.sql import KEY_LOST, KEY_LOST_BY
+from drengine.actions.shapes.plan import Discovered, as_discovered
+from drengine.common.canonical_json import JsonObject
+from drengine.common.text import spell_ms
+from drengine.common.times import instant_ms, utc_seconds, utc_text
+from drengine.engine.state.notes import FoundLoss
+from drengine.engine.state.run import RunStatus
+from drengine.estate.consumers.auto_heal import earliest_deadline_ms, earliest_start_ms
+from drengine.runbook.types.plan_summary import (
+    OutageSummary,
+    PlannedLeg,
+    PlannedOutage,
+    PlanSummary,
+)
+from drengine.runs.status.view import RunView
+
+KEEP_STILL: Final = (
+    "Until the key is back, do not fail over, restart or scale an instance that uses it: that loses"
+    " the cached key"
+)
+LOST_IF_LATE: Final = "may lose their failover groups, point-in-time history and retention policies"
+
+_OUTAGE: Final = "outage"
+"""The key of a plan's summary that holds the planner's information about the outage."""
+_NO_DATABASE: Final = "has_no_database"
+_IS_LATEST: Final = "incident_is_latest"
+
+
+@dataclass(frozen=True, slots=True)
+class AutoHealEstimate:
+    """When databases regain access to their key, and when the auto-heal window ends.
+
+    Attributes:
+        at_ms: when the databases are expected to have their key again.
+        ends_ms: the earliest auto-heal deadline.
+        legs: the remaining steps until `at_ms`, each as (path, milliseconds, who performs it).
+        is_stopped: a part of the run has stopped; the times hold only if it continues now.
+        is_upper_bound: the outage may have begun earlier than `ends_ms` assumes.
+    """
+
+    at_ms: int
+    ends_ms: int
+    legs: tuple[tuple[str, int, str], ...]
+    is_stopped: bool = False
+    is_upper_bound: bool = False
+
+    @property
+    def late_ms(self) -> int:
+        """By how much the window is missed; negative if it is met."""
+        return self.at_ms - self.ends_ms
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the estimate as a JSON object."""
+        legs = [
+            {"step": step, "expected_ms": expected_ms, "who": who}
+            for step, expected_ms, who in self.legs
+        ]
+        return {
+            "key_back_ms": self.at_ms,
+            "autoheal_ends_ms": self.ends_ms,
+            "late_ms": max(self.late_ms, 0),
+            "path": legs,
+        }
+
+
+def estimate_for_plan(
+    summary: PlanSummary,
+    inputs: JsonObject,
+    findings: Any,
+    now_ms: int,
+    *,
+    is_assumed: bool = False,
+) -> AutoHealEstimate | None:
+    """Return the estimate for a plan that is run now; None if no database waits for its key.
+
+    The result is also None if the plan has no steps that restore key access, or the start or length
+    of the auto-heal window is unknown.
+
+    Parameters:
+        findings: findings as JSON, one of which may show when SQL lost the key.
+        is_assumed: nobody gave the time of the incident, so the plan assumes a time.
+    """
+    outage = summary.get(_OUTAGE, {})
+    if outage.get(_NO_DATABASE):
+        return None
+    legs = _with_delay(tuple(_planned_legs(summary.get("key_path"))), summary, elapsed_ms=0)
+    is_assumed = is_assumed or bool(summary.get(_IS_LATEST))
+    return _build_estimate(legs, summary, inputs, findings, now_ms, is_assumed=is_assumed)
+
+
+def outage_summary(
+    findings: Sequence[Mapping[str, Any]], discovery: Mapping[str, Any], *, is_assumed: bool
+) -> OutageSummary:
+    """Return the facts about the outage to store in a plan's summary; empty if there are none.
+
+    With these facts, a run shows the same auto-heal deadline as its plan.
+    """
+    outage: PlannedOutage = {"is_assumed": True} if is_assumed else {}
+    if _has_no_database(as_discovered(discovery)):
+        outage[_NO_DATABASE] = True
+    for fact in (KEY_LOST, KEY_LOST_BY):
+        if logged_ms := _logged_ms(findings, fact):
+            outage[fact] = utc_text(logged_ms)
+    return {_OUTAGE: outage} if outage else {}
+
+
+def _has_no_database(discovery: Discovered) -> bool:
+    """Return whether planning found neither a SQL managed instance nor a SQL server.
+
+    The result is False if the plan didn't search for them, or couldn't read everything.
+    """
+    groups = discovery.get("groups")
+    consumers = discovery.get("consumers")
+    if groups is None or consumers is None or consumers.get("unread"):
+        return False
+    return not groups and consumers.get("has_sql_servers") is False
+
+
+def _has_found_instances(view: RunView) -> bool:
+    """Return whether any child run has the input `autoheal_window`.
+
+    If the plan found no database, this shows that SQL instances were found during the run.
+    """
+    children = (state for state in view.states.values() if state is not view.root)
+    return any("autoheal_window" in child.first_record["inputs"] for child in children)
+
+
+def estimate_for_run(view: RunView, now_ms: int) -> AutoHealEstimate | None:
+    """Return when a run's databases should regain key access, and the auto-heal deadline.
+
+    Return None if the run has ended or is rolling back, if no database waits for its key, or if the
+    start or length of the auto-heal window is unknown.
+    """
+    if view.root.status.is_over or view.rolls_back:
+        return None
+    findings = [
+        finding for request in view.requests.values() for finding in request.get("findings", ())
+    ]
+    inputs = {**view.root.first_record["inputs"]}
+    summary = view.plan.summary if view.plan else cast("PlanSummary", {})
+    outage: PlannedOutage = summary.get(_OUTAGE, {})
+    is_latest = summary.get(_IS_LATEST)
+    if outage.get(_NO_DATABASE) and not _has_found_instances(view):
+        return None
+    findings.append({"facts": outage})
+    is_assumed = bool(outage.get("is_assumed") or is_latest) and view.incident_ms is None
+    if view.incident_ms is not None:
+        inputs["incident_at"] = utc_seconds(view.incident_ms)
+    legs = tuple(_remaining_legs(view, now_ms))
+    if "ways" in summary:
+        legs = _with_delay(legs, summary, elapsed_ms=now_ms - view.root.created_ms)
+    estimate = _build_estimate(legs, summary, inputs, findings, now_ms, is_assumed=is_assumed)
+    if estimate is None:
+        return None
+    is_stopped = any(state.status is RunStatus.STOPPED for state in view.states.values())
+    return replace(estimate, is_stopped=is_stopped)
+
+
+def _with_delay(
+    legs: tuple[tuple[str, int, str], ...], summary: PlanSummary, *, elapsed_ms: int
+) -> tuple[tuple[str, int, str], ...]:
+    """Return the remaining steps with what is left of the delay that earlier runs have measured.
+
+    The delay of people is added to their next step, less the time that the run has lost already.
+    It ends with their last step. The other delay shrinks with the remaining planned time.
+    """
+    chosen = next((way for way in summary.get("ways", ()) if way["chosen"]), None)
+    planned_ms = sum(leg_ms for _, leg_ms, _ in _planned_legs(summary.get("key_path")))
+    if not (chosen and legs and planned_ms):
+        return legs
+    remaining_ms = sum(leg_ms for _, leg_ms, _ in legs)
+    # Which steps were quicker isn't recorded. To be safe, those that are done use the saving up.
+    saving_ms = chosen.get("saving_ms", 0) - max(planned_ms - remaining_ms, 0)
+    if 0 < saving_ms < remaining_ms:
+        share = 1 - saving_ms / remaining_ms
+        return tuple((path, round(leg_ms * share), who) for path, leg_ms, who in legs)
+    lost_ms = max(elapsed_ms + remaining_ms - planned_ms, 0)
+    people_ms = chosen.get("people_delay_ms", 0)
+    delays_ms = [0] * len(legs)
+    delays_ms[-1] = (chosen.get("delay_ms", 0) - people_ms) * remaining_ms // planned_ms
+    if people_legs := [index for index, (_, _, who) in enumerate(legs) if who]:
+        delays_ms[people_legs[0]] += max(people_ms - lost_ms, 0)
+    return tuple(
+        (path, leg_ms + delay_ms, who)
+        for (path, leg_ms, who), delay_ms in zip(legs, delays_ms, strict=True)
+    )
+
+
+def _build_estimate(
+    legs: tuple[tuple[str, int, str], ...],
+    summary: PlanSummary,
+    inputs: JsonObject,
+    findings: Sequence[Mapping[str, Any]],
+    now_ms: int,
+    *,
+    is_assumed: bool = False,
+) -> AutoHealEstimate | None:
+    """Return the estimate; None if no steps remain, or the window's start or length is unknown.
+
+    The earliest time in `findings` counts, so that a later finding never postpones the deadline.
+    """
+    window_ms = inputs.get("autoheal_window")
+    # `KEY_LOST_BY` replaces `KEY_LOST` if the log has only some of the databases.
+    logged_ms = _logged_ms(findings, KEY_LOST, KEY_LOST_BY)
+    incident_ms = instant_ms(inputs.get("incident_at"))
+    began_by_ms = FoundLoss.from_summary(summary).began_by_ms if summary.get(_IS_LATEST) else None
+    start_ms = earliest_start_ms(incident_ms, logged_ms, began_by_ms)
+    if start_ms is None or not legs or not isinstance(window_ms, int):
+        return None
+    is_partly_logged = _logged_ms(findings, KEY_LOST) is None
+    is_upper_bound = is_assumed if start_ms in (incident_ms, began_by_ms) else is_partly_logged
+    deadline_ms = earliest_deadline_ms(start_ms, window_ms)
+    at_ms = now_ms + sum(leg_ms for _, leg_ms, _ in legs)
+    return AutoHealEstimate(at_ms, deadline_ms, legs, is_upper_bound=is_upper_bound)
+
+
+def _logged_ms(findings: Iterable[Mapping[str, Any]], *names: str) -> int | None:
+    """Return the earliest time in the findings' facts of these names; None if there is none."""
+    facts = (finding.get("facts") or {} for finding in findings)
+    times = (instant_ms(fact.get(name)) for fact in facts for name in names)
+    return min(filter(None, times), default=None)
+
+
+def _planned_legs(legs: Sequence[PlannedLeg] | None) -> Iterator[tuple[str, int, str]]:
+    """Yield each step's path, its expected time for all repetitions, and who performs it."""
+    for leg in legs or ():
+        yield str(leg["step"]), int(leg["expected_ms"]) * int(leg["times"]), leg.get("who", "")
+
+
+def _remaining_legs(view: RunView, now_ms: int) -> Iterator[tuple[str, int, str]]:
+    """Yield the unfinished steps that must end before the databases regain key access.
+
+    Each is (path, planned milliseconds minus the time already spent, who performs it).
+    """
+    for path, planned_ms, who in _planned_legs(view.key_path):
+        *parents, name = path.split("/")
+        runs = [run for run in view.states.values() if list(run.first_record["path"]) == parents]
+        steps = [run.steps[name] for run in runs if name in run.steps]
+        if steps and all(step.status.is_done for step in steps):
+            continue
+        start_times = (step.began_ms for step in steps if step.began_ms is not None)
+        elapsed_ms = max(now_ms - min(start_times, default=now_ms), 0)
+        yield path, max(planned_ms - elapsed_ms, 0), who
+
+
+def heal_lines(estimate: AutoHealEstimate | None, *, with_people: bool = True) -> list[str]:
+    """Return the estimate as text: the time, whether the deadline is met, and who is needed.
+
+    The list is empty if there is no estimate.
+    """
+    if estimate is None:
+        return []
+    remaining_ms = sum(leg_ms for _, leg_ms, _ in estimate.legs)
+    waiting_for_people_ms = sum(leg_ms for _, leg_ms, who in estimate.legs if who)
+    if remaining_ms:
+        summary = f"Keys back in about {_format_minutes(remaining_ms)}"
+        if waiting_for_people_ms:
+            summary += f" ({_format_minutes(waiting_for_people_ms)} of that waiting for people)"
+        if estimate.is_stopped:
+            summary += ", once the run continues"
+    else:
+        summary = "Restoring access to the keys is taking longer than planned"
+    verdict = deadline_line(estimate, estimate.at_ms - remaining_ms)
+    lines = [summary, f"{verdict} {KEEP_STILL}."]
+    if with_people:
+        lines += _people_line(estimate.legs)
+    return lines
+
+
+def deadline_line(estimate: AutoHealEstimate, now_ms: int) -> str:
+    """Return the deadline, and whether the estimate meets it."""
+    verdict = _format_deadline(estimate, now_ms)
+    if estimate.late_ms <= 0 and estimate.is_upper_bound:
+        verdict = f"⚠ {verdict}. Whether that is enough depends on when the outage began."
+    elif estimate.late_ms <= 0:
+        spare_minutes = -estimate.late_ms // 60_000
+        spare = f"about {spare_minutes} min" if spare_minutes else "less than a minute"
+        verdict = f"✓ {verdict}, {spare} more than needed."
+    elif now_ms < estimate.ends_ms:
+        late = _format_minutes(estimate.late_ms)
+        verdict = f"⚠ {verdict}. Expected to be about {late} late: databases {LOST_IF_LATE}."
+    else:
+        verdict = f"⚠ {verdict}: databases {LOST_IF_LATE}."
+    return verdict
+
+
+def split_deadline_line(line: str) -> tuple[str, str]:
+    """Split a `deadline_line` into the time left and its warning forecast, which may be empty."""
+    time_left, _, forecast = line.partition(". ")
+    return time_left, forecast
+
+
+def stopped_lines(view: RunView, now_ms: int) -> list[str]:
+    """Return the auto-heal deadline as a warning for a run that has stopped.
+
+    The list is empty if no deadline applies. This doesn't check that the run has stopped.
+    """
+    estimate = estimate_for_run(view, now_ms)
+    if estimate is None:
+        return []
+    running = ", and the clock keeps running" if now_ms < estimate.ends_ms else ""
+    return [f"⚠ {_format_deadline(estimate, now_ms)}{running}. {KEEP_STILL}."]
+
+
+def _format_deadline(estimate: AutoHealEstimate, now_ms: int) -> str:
+    """Return a sentence with the auto-heal deadline and the time left, or that it passed."""
+    day, _, time = utc_seconds(estimate.ends_ms).partition("T")
+    deadline = f"{time[:5]} UTC"
+    if not utc_seconds(now_ms).startswith(day):
+        deadline += f" on {day}"
+    if now_ms >= estimate.ends_ms:
+        return f"The auto-heal deadline passed at {deadline}"
+    remaining = spell_ms(estimate.ends_ms - now_ms)
+    if estimate.is_upper_bound:
+        return f"The auto-heal deadline is {deadline} at the latest: at most {remaining} left"
+    return f"The auto-heal deadline is {deadline}: {remaining} left"
+
+
+def _format_minutes(duration_ms: int) -> str:
+    """Return a duration in whole minutes, rounded up."""
+    return f"{-(-duration_ms // 60_000)} min"
+
+
+def _people_line(legs: Sequence[tuple[str, int, str]]) -> list[str]:
+    """Return a list with one line that names who is needed for which step; empty if no one is."""
+    needed = [f"{who} ({path.rpartition('/')[2]})" for path, _, who in legs if who]
+    return [f"People needed until then, in this order: {', '.join(needed)}"] if needed else []

@@ -1,0 +1,737 @@
+"""Read a run and its child runs from the journal."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from drengine.common.canonical_json import JsonObject, canonical
+from drengine.common.clock import Clock
+from drengine.common.errors import JournalDamaged
+from drengine.common.ids import RunId, root_of
+from drengine.common.text import one_line
+from drengine.common.times import instant_ms
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.run_documents import current_register, stored_starters
+from drengine.engine.run_state import read_history
+from drengine.engine.state.notes import NOTED, SEALED, done_text
+from drengine.engine.state.records import KIT_VERSION, Record, Signal, is_version_note
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import WAITS_FOR_COPY, RunState, RunStatus, StepState
+from drengine.engine.state.tasks import ManualTask
+from drengine.engine.trust.approvers import Approver, read_approver_unverified
+from drengine.estate.consumers.listeners import DELETED_LISTENERS, LostListener, reported_listeners
+from drengine.estate.recovery.follow_up import EARLIER_RECOVERIES
+from drengine.estate.recovery.purpose import (
+    PROVES_PROTECTION,
+    actions_of,
+    needs_protection,
+    steps_that,
+)
+from drengine.estate.recovery.read_tasks import most_urgent_first, tasks_of_runs
+from drengine.evidence import corrective_actions_store
+from drengine.host.home import bundle_folder
+from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.plan_summary import PlannedLeg, PlanSummary
+from drengine.runbook.types.runbook import Runbook, Step
+from drengine.runs.history.ended_tasks import TaskEnding, find_proved_copy
+from drengine.runs.history.later_switches import find_hsm_gone_back_to, find_switched_consumers
+from drengine.runs.history.planned_steps import UNREADABLE, runbook_in
+from drengine.runs.history.protection import Protection, protection_of
+from drengine.runs.history.recoveries import (
+    earlier_recoveries,
+    incident_runs,
+    later_production,
+    recovery_of,
+    runs_since_leaving,
+    why_needed_again,
+)
+from drengine.runs.history.run_marks import (
+    LEFT_BEHIND,
+    left_behind_tasks,
+    noted_needed_hsms,
+    taken_over_at,
+)
+from drengine.runs.history.switched_servers import read_server_switches
+from drengine.runs.history.task_checklist import (
+    KEPT_CLOSURES,
+    RunTasks,
+    Task,
+    TaskChange,
+    checklist_of,
+    find_hsms_of_unswitched_servers,
+    replace_outdated,
+    working_groups,
+)
+
+
+def step_name(run: RunId, step: str) -> str:
+    """Return the name under which a step is shown; a child run's step has its path as a prefix."""
+    return "/".join(part for part in (run.partition("/")[2], step) if part)
+
+
+WORKERS: Final = "workers"
+"""The name of the document that marks a run as submitted to a fleet."""
+
+_REQUESTS = (R.GATE_REQUESTED, R.DELIVERY_REQUESTED)
+_ANSWERED = (
+    *(*_REQUESTS, R.GATE_APPROVED, R.GATE_REJECTED, R.DELIVERY_ACCEPTED, R.STEP_BEGUN),
+    *(R.OUTCOME_FOUND, R.OUTCOME_ABSENT, R.STEP_MARKED, R.STEP_ATTESTED, R.STEP_SKIPPED),
+)
+"""After one of these records, an earlier rejected signal no longer matters."""
+
+
+@dataclass(slots=True)
+class RunView:
+    """A root run with its child runs.
+
+    Attributes:
+        states: the state of each run, the root first.
+        requests: (run, step) -> the last request of a gate or delivery.
+        uncounted: (run, step) -> why the last signal for it was rejected.
+        inbox: the signals that no process has read yet.
+        too_late: signals that came after a run had ended, such as an approval after a cancel.
+        stopped_why: the recorded reason why the root run last stopped.
+        owner: the process that has locked the root run; None if there is none.
+        incident_ms: when the incident began, if that was recorded after planning.
+        skipped: (run, step) of the steps that a person skipped, as opposed to the runbook.
+        planned: path of a fan-out step -> its planned number of child runs; None until the plan
+            has been read.
+        expected_ms: the planned duration; None if it is unknown.
+        key_path: the planned steps until databases can access their key again.
+        notes: the notes that people wrote, in the order of the records.
+        has_workers: whether the workers of a fleet continue the run.
+        invalid_signatures: ids of the signals in the inbox whose signature is wrong or has expired.
+        not_copied: (run, step) -> the note that the step waits for the copy of the journal.
+        protection: the present state of the estate; None unless the run is a recovery that has
+            finished, or a follow-up of one that has ended.
+        later_production: the production HSM, if it is no longer the target of the run's recovery.
+        checklist: the manual tasks of the whole incident, if the run is a recovery that wasn't
+            abandoned, or a follow-up of one.
+        plan: the frozen plan; None if it can't be read.
+        planned_skips: paths of the steps that the plan already knows will be skipped.
+        approvers: the people in the run's trust folder.
+        custodians: the names of the enrolled custodians, if the run follows a kit.
+        submitted_by: starters in a fleet that the journal may not have yet.
+        newest_ms: the time of the newest record.
+        now_ms: when the view was read; without a clock, the time of the newest record.
+        is_sealed: whether the run's evidence bundle has been sealed.
+        bundle_folder: where the incident's report looks for that bundle; empty without an incident.
+        exchange_folder: the folder for offline transfers; set by `runs.status.kit_view.with_kit`.
+        unsigned_ticks: the digests of the notes that mark a task as done, but don't close it.
+        taken_over_at: the number of the last record when the run was marked as taken over by
+            another machine; None if it never was.
+    """
+
+    root_run: RunId
+    states: dict[RunId, RunState] = field(default_factory=dict)
+    requests: dict[tuple[RunId, str], JsonObject] = field(default_factory=dict)
+    uncounted: dict[tuple[RunId, str], str] = field(default_factory=dict)
+    inbox: list[Signal] = field(default_factory=list)
+    too_late: list[tuple[RunId, str, str]] = field(default_factory=list)
+    stopped_why: str = ""
+    owner: str | None = None
+    incident_ms: int | None = None
+    skipped: set[tuple[RunId, str]] = field(default_factory=set)
+    planned: Mapping[str, int] | None = None
+    expected_ms: int | None = None
+    key_path: Sequence[PlannedLeg] = ()
+    notes: list[Record] = field(default_factory=list)
+    has_workers: bool = False
+    invalid_signatures: frozenset[str] = frozenset()
+    not_copied: dict[tuple[RunId, str], Record] = field(default_factory=dict)
+    protection: Protection | None = None
+    later_production: str = ""
+    checklist: Sequence[Task] = ()
+    plan: Plan | None = None
+    taken_over_at: int | None = None
+    planned_skips: frozenset[str] = frozenset()
+    approvers: Sequence[Approver] = ()
+    custodians: tuple[str, ...] = ()
+    exchange_folder: str = ""
+    unsigned_ticks: frozenset[str] = frozenset()
+    submitted_by: frozenset[str] = frozenset()
+    newest_ms: int = 0
+    now_ms: int = 0
+    is_sealed: bool = False
+    bundle_folder: str = ""
+
+    @property
+    def starters(self) -> frozenset[str]:
+        """Everyone who counts as having started the run, and so can't approve it."""
+        initiator = str(self.root.first_record.get("initiator"))
+        return self.root.begun_by | self.submitted_by | {initiator}
+
+    def take_people(self, store: JournalStore) -> None:
+        """Read from the store who may approve the run, who submitted it, and its custodians.
+
+        Nothing is read for a run that accepts unsigned decisions. Errors from unreadable documents
+        are ignored.
+        """
+        if self.root.first_record.get("approvers"):
+            with suppress(*UNREADABLE):
+                register = current_register(store, self.root_run, self.root.first_record)
+                self.approvers = [read_approver_unverified(person) for person in register["people"]]
+                self.submitted_by = stored_starters(store, self.root_run)
+                if KIT_VERSION in self.root.first_record and not self.root.status.is_over:
+                    from drengine.kit.run_versions import custodian_names  # noqa: PLC0415 - loads cryptography
+
+                    self.custodians = custodian_names(store, self.root_run)
+
+    def take_plan(self, plan: Plan) -> None:
+        """Add the run's plan."""
+        self.plan = plan
+        self.take_summary(plan.summary)
+
+    def take_summary(self, summary: PlanSummary) -> None:
+        """Add the summary of the run's plan."""
+        self.expected_ms = summary.get("expected_ms")
+        self.key_path = summary.get("key_path", ())
+        self.planned_skips = frozenset(summary.get("skipped", ()))
+        self.planned = {
+            path: len(fan_out["items"]) for path, fan_out in summary.get("foreach", {}).items()
+        }
+
+    def runbook(self, state: RunState) -> Runbook | None:
+        """Return the runbook of the root run or a child run; None if it can't be read."""
+        with suppress(*UNREADABLE):
+            if self.plan:
+                return runbook_in(self.plan, tuple(state.first_record["path"]))
+        return None
+
+    def runbook_step(self, state: RunState, step: str) -> Step | None:
+        """Return a step as its runbook defines it; None if that can't be read."""
+        runbook = self.runbook(state)
+        steps = runbook.steps if runbook else ()
+        return next((definition for definition in steps if definition.id == step), None)
+
+    def title(self, state: RunState, step: str) -> str:
+        """Return the title of a step, or its id if it has none."""
+        definition = self.runbook_step(state, step)
+        return definition.title if definition and definition.title else step
+
+    def step_owner(self, state: RunState, step: str) -> str:
+        """Return whom to call if a step fails; empty if the runbook doesn't say."""
+        runbook = self.runbook(state)
+        return one_line(runbook.owner_of(step)) if runbook else ""
+
+    def take(self, state: RunState, record: Record) -> None:
+        """Update the view with a record and the run's state after that record."""
+        self.states[record.run] = state
+        self.newest_ms = max(self.newest_ms, record.at_ms)
+        # The screen of the process that drives a run gets only its records, and no new inbox.
+        self.now_ms = max(self.now_ms, record.at_ms)
+        self.inbox = [signal for signal in self.inbox if signal.id not in state.signals]
+        if record.type in _REQUESTS:
+            self.requests[record.run, str(record.body["step"])] = record.body
+        if record.type is R.STEP_SKIPPED and record.body.get("by"):
+            self.skipped.add((record.run, str(record.body["step"])))
+        if record.type is R.RUN_STOPPED and record.run == self.root_run:
+            self.stopped_why = str(record.body.get("why", ""))
+        if record.type is R.NOTE and record.run == self.root_run:
+            incident_ms = instant_ms(record.body.get("incident_at"))
+            if incident_ms is not None:
+                self.incident_ms = incident_ms
+        if record.type is R.NOTE and NOTED in record.body:
+            self.notes.append(record)
+        self._note_uncounted(record, is_over=state.status.is_over)
+        self._note_copy(record)
+
+    def _note_copy(self, record: Record) -> None:
+        """Track which steps wait for the journal copy; a step's next record ends the wait."""
+        if record.type is R.NOTE:
+            if WAITS_FOR_COPY in record.body:
+                self.not_copied[record.run, str(record.body["step"])] = record
+        elif self.not_copied:
+            self.not_copied.pop((record.run, str(record.body.get("step"))), None)
+
+    def why_not_sent(self, run: RunId, step: str) -> str:
+        """Return why a step can't send its request until the journal is copied; else empty."""
+        note = self.not_copied.get((run, step))
+        if note is None or self.root.status.is_over or note.at_ms < self.root.opened_ms:
+            return ""
+        if self.owner is not None:
+            return str(note.body["why"])
+        return (
+            f"the journal was not copied to {note.body[WAITS_FOR_COPY]}: resume when it is back,"
+            " or with --copy-to FOLDER or --no-copy"
+        )
+
+    def _note_uncounted(self, record: Record, *, is_over: bool) -> None:
+        """Update `uncounted` and `too_late`, the reasons why submitted signals were ignored.
+
+        A step's entry in `uncounted` is removed when the step gets a response, or asks again.
+        """
+        if record.type is R.NOTE and "ignored" in record.body:
+            signal_body = record.body.get("said")
+            step = str(signal_body.get("step", "")) if isinstance(signal_body, Mapping) else ""
+            what = f"{record.body['ignored']} of {record.actor} did not count"
+            why = f"{what}: {record.body.get('why', '')}"
+            if is_over:
+                self.too_late.append((record.run, step, why))
+            self.uncounted[record.run, step] = why
+        elif record.type in _ANSWERED:
+            self.uncounted.pop((record.run, str(record.body["step"])), None)
+
+    @property
+    def root(self) -> RunState:
+        """The root run's state."""
+        return self.states[self.root_run]
+
+    @property
+    def steps(self) -> list[StepState]:
+        """The steps of the root run and of all child runs."""
+        return [step for state in self.states.values() for step in state.steps.values()]
+
+    @property
+    def steps_of_open_runs(self) -> list[tuple[RunState, StepState]]:
+        """All steps of the runs that have not ended, each with its run."""
+        states = (state for state in self.states.values() if not state.status.is_over)
+        return [(state, step) for state in states for step in state.steps.values()]
+
+    @property
+    def manual_tasks(self) -> list[ManualTask]:
+        """The manual tasks that the run leaves, each once, and the most urgent first."""
+        listeners = self.reported_listeners
+        return most_urgent_first(tasks_of_runs(self.states.values(), listeners), listeners)
+
+    @property
+    def work_left(self) -> list[str]:
+        """The sentences of the run's manual tasks, as JSON output has them."""
+        return [task.sentence for task in self.manual_tasks]
+
+    @property
+    def reported_listeners(self) -> list[LostListener]:
+        """The listeners of the failover groups that the run found gone, or has deleted.
+
+        A deleted group is left out if the run has also seeded it or found it working.
+        """
+        listeners = reported_listeners(self.steps)
+        if deleted := reported_listeners(self.steps, DELETED_LISTENERS):
+            groups_to_omit = working_groups(self.states.values())
+            groups_to_omit |= {listener.group.lower() for listener in listeners}
+            listeners += [
+                listener for listener in deleted if listener.group.lower() not in groups_to_omit
+            ]
+        return listeners
+
+    @property
+    def lost_listeners(self) -> list[LostListener]:
+        """The failover group listeners that don't work now, according to the open manual tasks.
+
+        The tasks of related runs count, too. The list is empty once a later recovery supersedes
+        this one.
+        """
+        if self.protection and self.protection.superseded_by:
+            return []  # the later recovery has taken them over, and may have restored the group
+        listeners = [task.listener for task in self.open_tasks if task.listener]
+        if self.protection:
+            return listeners
+        if not self.checklist:  # the run is not part of an incident
+            done = self.done_notes
+            ticked = {task.sentence for task in self.manual_tasks if task.id in done}
+            listeners = [lost for lost in self.reported_listeners if lost.task not in ticked]
+        working = working_groups(self.states.values())
+        return [listener for listener in listeners if listener.group.lower() not in working]
+
+    @property
+    def open_tasks(self) -> list[Task]:
+        """The tasks of the incident that no one has closed, and no later run has found done."""
+        return [task for task in self.checklist if not task.is_done]
+
+    @property
+    def done_notes(self) -> dict[str, Record]:
+        """The manual tasks that a note marks as done, each with its last note.
+
+        The keys are the ids of the records. A note that lacks a required operator's signature
+        doesn't count.
+        """
+        notes = (note for note in self.notes if note.sha256 not in self.unsigned_ticks)
+        by_first_line = {str(note.body["why"]).partition("\n")[0]: note for note in notes}
+        done = {}
+        for task in self.manual_tasks if by_first_line else ():
+            first_line = done_text(task.sentence)
+            if first_line in by_first_line:
+                done[task.id] = by_first_line[first_line]
+        return done
+
+    @property
+    def own_tasks(self) -> dict[str, Task]:
+        """The items of the checklist that this run lists, by the id of its record."""
+        return {
+            record_id: task
+            for task in self.checklist
+            for run, record_id in task.listings
+            if run == self.root_run
+        }
+
+    @property
+    def is_taken_over(self) -> bool:
+        """Whether the kit has shown that another machine continues the run."""
+        return self.taken_over_at == self.root.head.seq
+
+    @property
+    def is_unattended(self) -> bool:
+        """Whether the run is active, but no process drives it."""
+        is_active = self.root.status in (RunStatus.RUNNING, RunStatus.ROLLING_BACK)
+        return is_active and self.owner is None and not self.has_workers
+
+    @property
+    def cleans_up_if_cancelled(self) -> bool:
+        """Whether a cancel of the root run becomes a rollback, which deletes what it has created.
+
+        For a child run's sake it does so only if the rollback would undo nothing else.
+        """
+        if self.root.must_clean_up:
+            return True
+        changed = [
+            state
+            for state in self.states.values()
+            if any(step.may_have_changed for step in state.steps.values())
+        ]
+        is_open = not self.root.status.is_over
+        return is_open and bool(changed) and all(state.must_clean_up for state in changed)
+
+    @property
+    def rolls_back(self) -> bool:
+        """Whether a rollback of the open run has started, or is requested in its inbox.
+
+        A requested cancel counts too if the run must clean up. Nothing is started or approved then.
+        """
+        if self.root.status.is_over:
+            return False
+        kinds = ("rollback", "cancel") if self.root.must_clean_up else ("rollback",)
+        is_requested = any(
+            signal.kind in kinds and signal.run == self.root_run for signal in self.inbox
+        )
+        return self.root.rolling_back or is_requested
+
+    def asks(self, run: RunId, step: str) -> bool:
+        """Whether a step is waiting for people, and their response would still have an effect."""
+        state = self.states[run]
+        step_state = state.steps.get(step)
+        is_over = self.root.status.is_over or state.status.is_over or self.rolls_back
+        return step_state is not None and step_state.status.is_waiting and not is_over
+
+    @property
+    def lab(self) -> bool:
+        """Whether the run acts in a lab."""
+        return bool(self.root.first_record["cloud"]["lab"])
+
+    def children_of(self, run: RunId, step: str) -> Iterator[tuple[str, RunState]]:
+        """Yield name and state of a step's children that have begun."""
+        for name, child in self.states[run].steps[step].children.items():
+            if child.run in self.states:
+                yield name, self.states[child.run]
+
+    def not_begun(self, run: RunId, step: StepState) -> int:
+        """Return how many child runs of a step have not begun, as far as the plan tells."""
+        path = "/".join((*self.states[run].first_record["path"], step.id))
+        return max((self.planned or {}).get(path, 0) - len(step.children), 0)
+
+    def unread_signals_for(self, run: RunId, step: str, *kinds: str) -> list[Signal]:
+        """Return the signals of these kinds that were submitted for a step, but not yet read.
+
+        Signals with an invalid signature, or for an earlier request of the gate, are left out.
+        """
+        step_state = self.states[run].steps.get(step)
+        request_seq = step_state.gate.seq if step_state is not None and step_state.gate else None
+        return [
+            signal
+            for signal in self.inbox
+            if signal.run == run
+            and signal.kind in kinds
+            and signal.id not in self.invalid_signatures
+            and signal.body.get("step") == step
+            and signal.body.get("request_seq", request_seq) == request_seq
+        ]
+
+    def started_ms(self) -> int:
+        """Return when the recovery time starts: at the incident if known, else at run creation."""
+        if self.incident_ms is not None:
+            return self.incident_ms
+        planned_incident_ms = instant_ms(self.root.first_record["inputs"].get("incident_at"))
+        if planned_incident_ms is not None:
+            return planned_incident_ms
+        return self.root.created_ms
+
+
+class RunFollower:
+    """Keeps a view of a run up to date by reading only the new records.
+
+    Parameters:
+        run: the root run; it need not exist yet.
+        clock: decides whether an unread signed decision has expired. Without one, the time of the
+            newest record is used.
+        is_read_once: only the view is needed, so `advance` returns just each run's last record.
+            All records of a large recovery, with their states, take over 100 MB.
+    """
+
+    def __init__(
+        self,
+        store: JournalStore,
+        run: RunId,
+        clock: Clock | None = None,
+        *,
+        is_read_once: bool = False,
+    ) -> None:
+        self.store = store
+        self._is_read_once = is_read_once
+        self._clock = clock
+        self._heads: Mapping[RunId, int] | None = None
+        self._related: list[RunTasks] = []
+        self._earlier: list[list[RunTasks]] = []
+        self._later: list[RunTasks] = []
+        self._needed_hsms: dict[str, str] = {}
+        self._gone_back_to = ""
+        self.view = RunView(run)
+
+    def advance(self) -> list[tuple[RunState, Record]]:
+        """Update the view, and return the new records of the run and its children in time order.
+
+        Each record is paired with its run's state after that record.
+        """
+        view = self.view
+        # Other runs change the protection, so all runs are watched once the view has one.
+        scope = view.root_run if view.protection is None else ""
+        heads = {row.run: row.head.seq for row in self.store.runs(scope)} if view.states else {}
+        is_first_read = not view.states
+        new_records = self._read_own_runs(heads)
+        if new_records:
+            self._find_unsigned_ticks()
+        view.is_sealed = SEALED in self.store.documents(view.root_run)
+        if not view.states:
+            return new_records
+        if view.root.status.is_over and heads != self._heads:
+            self._read_related()
+            self._heads = heads
+        elif is_first_read:
+            self._read_related()
+        elif new_records and self._related:  # an open run may have recorded more tasks
+            own = self._tasks_of(view.root_run)
+            self._related = [own if run.root.run == view.root_run else run for run in self._related]
+        view.checklist = self._checklist() if self._related else ()
+        return new_records
+
+    def _read_related(self) -> None:
+        """Read the manual tasks of the run's incident, and of earlier and later recoveries.
+
+        For an ended recovery or follow-up run, this also sets the view's `protection`. Nothing is
+        read for a run that belongs to no recovery. Damaged journals of other runs are ignored.
+        """
+        view = self.view
+        store = self.store
+        root = view.root
+        self._related = []
+        self._earlier = []
+        self._later = []
+        recovery = recovery_of(store, root)
+        if recovery is None:  # an open or cancelled recovery has tasks, too
+            first_record = root.first_record
+            actions = actions_of(first_record)
+            if not needs_protection(actions, first_record["inputs"], root.run_class):
+                return
+            recovery = root.run
+        elif root.status.is_over:
+            view.protection = protection_of(store, recovery, root.run_class)
+            view.bundle_folder = str(bundle_folder(store.home, root.run))
+        self._related = [self._tasks_of(root.run)]
+        with suppress(JournalDamaged):  # another run's damage must not hide this one
+            self._related = self._tasks_of_incident(recovery) + self._later_comparisons(recovery)
+            self._related += read_server_switches(store, self._related)
+        with suppress(JournalDamaged):
+            for earlier in earlier_recoveries(store, recovery):
+                self._earlier.append(self._with_server_switches(earlier))
+            if view.protection and view.protection.superseded_by:
+                self._later = self._with_server_switches(RunId(view.protection.superseded_by))
+        with suppress(JournalDamaged):
+            view.later_production = later_production(store, recovery)
+            self._gone_back_to = find_hsm_gone_back_to(store, root) if recovery == root.run else ""
+        self._needed_hsms = noted_needed_hsms(store, recovery) | dict(self._find_needed_hsms())
+
+    def _find_needed_hsms(self) -> Iterator[tuple[str, str]]:
+        """Yield each HSM that a task of the incident would delete but that is needed, and why."""
+        for run in self._related:
+            for hsm in filter(None, (task.deleted_hsm for task in run.tasks)):
+                why = ""
+                with suppress(JournalDamaged):
+                    why = why_needed_again(self.store, run.root, hsm)
+                if why:
+                    yield hsm, why
+
+    def _later_comparisons(self, recovery: RunId) -> list[RunTasks]:
+        """Return later recoveries' follow-up runs that name `recovery` as an earlier recovery.
+
+        They also restore what was lost then, so they can close its tasks. Their own tasks are left
+        out, because those belong to the later recovery.
+        """
+        comparisons = []
+        for run in self.store.search_first_records(canonical(recovery), with_routine=False):
+            first_record = self.store.first_record(run)
+            earlier = as_names(first_record["inputs"].get(EARLIER_RECOVERIES))
+            if recovery in earlier and steps_that(first_record, PROVES_PROTECTION):
+                comparisons.append(replace(self._tasks_of(run), tasks=(), listeners=()))
+        return comparisons
+
+    def _checklist(self) -> list[Task]:
+        """Return the incident's tasks, including the lost listeners of earlier incidents."""
+        changes = self._read_changes()
+        inherited: list[Task] = []
+        earlier: list[Task] = []
+        for runs in self._earlier:
+            tasks = checklist_of(runs, changes, inherited)
+            earlier += tasks
+            inherited = [task for task in tasks if task.listener and not task.is_done]
+        later = checklist_of(self._later, changes)
+        tasks = checklist_of(self._related, changes, inherited, later)
+        needed_hsms = dict(find_hsms_of_unswitched_servers([*earlier, *tasks, *later]))
+        needed_hsms |= self._needed_hsms
+        needed_hsms |= {
+            task.record.resource: f"the task {task.id} is still open"
+            for task in tasks
+            if task.record.id.startswith(LEFT_BEHIND) and not task.is_done
+        }
+        production = self.view.later_production or self._gone_back_to
+        return [replace_outdated(task, production, needed_hsms) for task in tasks]
+
+    def _tasks_of_incident(self, recovery: RunId) -> list[RunTasks]:
+        return [self._tasks_of(run) for run in incident_runs(self.store, recovery)]
+
+    def _with_server_switches(self, recovery: RunId) -> list[RunTasks]:
+        """Return the tasks of an incident's runs, and the runs that switched its SQL Servers."""
+        runs = self._tasks_of_incident(recovery)
+        return runs + read_server_switches(self.store, runs)
+
+    def _tasks_of(self, run: RunId) -> RunTasks:
+        """Return a root run's manual tasks, and what it found; another run's journal is read."""
+        view = self.view
+        if run != view.root_run:
+            other = RunFollower(self.store, run, is_read_once=True)
+            other._read_own_runs({})
+            other._find_unsigned_ticks()
+            view = other.view
+        ticked = {task: note.actor.rpartition(":")[2] for task, note in view.done_notes.items()}
+        working = working_groups(view.states.values())
+        left_behind = left_behind_tasks(self.store, run)
+        endings: dict[str, TaskEnding] = {}
+        with suppress(JournalDamaged):
+            endings.update(find_switched_consumers(self.store, view.root, view.manual_tasks))
+        for task in left_behind:
+            with suppress(JournalDamaged):
+                later_runs = runs_since_leaving(self.store, run, task.resource)
+                if ending := find_proved_copy(later_runs, task.resource):
+                    endings[task.sentence] = ending
+        tasks = [*left_behind, *view.manual_tasks]
+        return RunTasks(view.root, tasks, ticked, view.reported_listeners, working, endings=endings)
+
+    def _read_changes(self) -> list[TaskChange]:
+        """Return the status changes that people made to tasks with `drengine actions`."""
+        home = self.store.home
+        if not ((home / corrective_actions_store.FILE).exists() or any(home.glob(KEPT_CLOSURES))):
+            return []
+        from drengine.runs.history.task_closures import read_changes  # noqa: PLC0415 - loads cryptography
+
+        return read_changes(self.store)
+
+    def _find_unsigned_ticks(self) -> None:
+        """Store in the view which "task done" notes lack a required operator's signature."""
+        view = self.view
+        ticks = [note for note in view.notes if str(note.body["why"]).startswith(done_text(""))]
+        if ticks:
+            from drengine.runs.history.task_closures import unsigned_ticks  # noqa: PLC0415 - as above
+
+            view.unsigned_ticks = unsigned_ticks(self.store, view.root_run, ticks)
+
+    def _read_own_runs(self, heads: Mapping[RunId, int]) -> list[tuple[RunState, Record]]:
+        """Update the view from the journals and inboxes of the root run and its child runs.
+
+        Return the new records in time order, each with its run's state after that record.
+
+        Parameters:
+            heads: run -> the number of its last record. A run that is already read up to that
+                record is skipped.
+        """
+        view = self.view
+        records_per_run = []
+        submitted: list[Signal] = []
+        runs = [view.root_run]
+        for run in runs:  # the list grows as child runs are found
+            state = view.states.get(run)
+            if state is None and not self.store.exists(run):
+                continue
+            # The inbox comes first, or a signal that is recorded meanwhile would be in neither.
+            submitted += self.store.peek_signals(run)
+            if state is None or heads.get(run) != state.head.seq:
+                records_per_run.append(self._read_new_records(run))
+            steps = view.states[run].steps.values()
+            runs += [child.run for step in steps for child in step.children.values()]
+        view.now_ms = self._clock.now_ms() if self._clock else view.newest_ms
+        view.inbox = [
+            signal for signal in submitted if signal.id not in view.states[signal.run].signals
+        ]
+        view.owner = self.store.living_owner(view.root_run)
+        if view.planned is None and view.states:
+            self._read_plan()
+        elif any(is_version_note(record) for records in records_per_run for _, record in records):
+            view.take_people(self.store)
+        view.invalid_signatures = frozenset(self._invalid_signatures())
+        # Merged, not sorted, so that each run's records keep their order if the clock was set back.
+        return list(heapq.merge(*records_per_run, key=lambda pair: pair[1].at_ms))
+
+    def _invalid_signatures(self) -> Iterator[str]:
+        """Yield the ids of unread signed signals, except notes, whose signature is refused."""
+        view = self.view
+        signed = [
+            signal for signal in view.inbox if "envelope" in signal.body and signal.kind != "note"
+        ]
+        if not signed:
+            return
+        from drengine.runs.approvers import check_signed  # noqa: PLC0415 - loads cryptography
+
+        with suppress(*UNREADABLE):  # show the run even if its register is damaged
+            for signal in signed:
+                state = view.states[signal.run]
+                runbook = view.runbook(state) if signal.body.get("break_glass") else None
+                if check_signed(self.store, state, runbook, signal, view.now_ms).refusal:
+                    yield signal.id
+
+    def _read_plan(self) -> None:
+        """Add the plan, the people and any takeover to the view, as far as they are readable."""
+        view = self.view
+        view.planned = {}
+        view.take_people(self.store)
+        view.taken_over_at = taken_over_at(self.store, view.root_run)
+        if self.store.location.startswith("postgresql:"):  # in another store, it has left its fleet
+            view.has_workers = WORKERS in self.store.documents(view.root_run)
+        with suppress(*UNREADABLE):
+            document = self.store.get_document(view.root_run, "plan")
+            view.take_summary(document["summary"])
+            view.plan = Plan.from_json(document)
+
+    def _read_new_records(self, run: RunId) -> list[tuple[RunState, Record]]:
+        """Apply one run's new records to the view; return each with the state after it."""
+        new_records: list[tuple[RunState, Record]] = []
+        for state, record in read_history(self.store, run, self.view.states.get(run)):
+            self.view.take(state, record)
+            if self._is_read_once:
+                new_records.clear()
+            new_records.append((state, record))
+        return new_records
+
+
+def read_run(store: JournalStore, run: RunId, clock: Clock | None = None) -> RunView:
+    """Return the view of a run's root run, with all child runs. See `RunFollower` for `clock`.
+
+    Raises:
+        JournalError: there is no such run, or a journal is damaged.
+    """
+    root = root_of(run)
+    # Raises if there is no such run.
+    store.head(root)
+    follower = RunFollower(store, root, clock, is_read_once=True)
+    follower.advance()
+    return follower.view

@@ -1,0 +1,281 @@
+"""What a restore or takeover turns back is shown, and keeps the estate from being protected."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.fake_reads import context, target
+
+from drengine.actions.follow_up import reverted_changes
+from drengine.actions.follow_up.code_changes import (
+    LOCAL_ROLE,
+    CurrentEstate,
+    LostHsmRecord,
+    edits_of,
+)
+from drengine.actions.follow_up.code_changes_report import instructions
+from drengine.actions.follow_up.restore_resources import KINDS
+from drengine.actions.hsm.grants import GRANT
+from drengine.common.canonical_json import sha256_hex
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.estate.azure_resources import KeyVersion, RoleAssignment, key_entry
+from drengine.estate.differences.roles import Role
+from drengine.estate.hsm.roles import ADMINISTRATOR, CRYPTO_SERVICE_USER, CRYPTO_USER
+from drengine.estate.recovery.follow_up import item_id
+from drengine.estate.recovery.missing_resources import Change, Next
+
+TAKEN_AT, TAKEN = "2026-11-01T00:00:00Z", 1_793_491_200
+ADA = RoleAssignment("1", "/", ADMINISTRATOR, "ada")
+MALLORY = RoleAssignment("2", "/", ADMINISTRATOR, "mallory")
+APP = RoleAssignment("3", "/keys/tde", CRYPTO_USER, "app")
+INSTANCE = {
+    "id": "/mi",
+    "name": "mi",
+    "principals": ["mi"],
+    "protector": {"uri": "https://source.managedhsm.azure.net/keys/tde/1"},
+    "keys": [],
+}
+
+
+def key(name: str, **changes: Any) -> KeyVersion:
+    kid = f"https://target.managedhsm.azure.net/keys/{name}/1"
+    fields = {"kid": kid, "kty": "RSA-HSM", "enabled": True, "key_ops": (), "created": TAKEN - 9}
+    return KeyVersion(name=name, version="1", **{**fields, **changes})
+
+
+TDE, PAYMENTS = key("tde"), key("payments")
+
+
+class Hsm:
+    """The production HSM after the recovery."""
+
+    def __init__(self, roles: Any = (ADA,), keys: Any = (TDE,), error: Any = None) -> None:
+        self.roles, self.held, self.error = list(roles), keys, error
+
+    async def key_names(self) -> list[str]:
+        if self.error:
+            raise self.error
+        return [version.name for version in self.held]
+
+    async def versions(self, name: str) -> list[KeyVersion]:
+        return [version for version in self.held if version.name == name]
+
+    async def role_assignments(self, *keys: str) -> list[RoleAssignment]:
+        scopes = ("/", "/keys", *(f"/keys/{name}" for name in keys))
+        return [role for role in self.roles if role.scope in scopes]
+
+    async def role_actions(self) -> dict[str, list[str]]:
+        return {ADMINISTRATOR: []}
+
+    async def put_role_assignment(self, assignment: RoleAssignment) -> None:
+        self.roles.append(assignment)
+
+
+def inventory(roles: Any = (ADA,), keys: Any = (TDE,)) -> dict[str, Any]:
+    return {
+        "schema": "drengine/inventory/v1",
+        "taken_at": TAKEN_AT,
+        "roles": [role.to_json() for role in roles],
+        "keys": [key_entry(version) for version in keys],
+        "key_roles_known": True,
+        "instances": [INSTANCE],
+    }
+
+
+def follow_up(hsm: Hsm, *inventories: dict[str, Any], **recovery: Any) -> Any:
+    files = [json.dumps(document).encode() for document in inventories]
+    by_digest = {sha256_hex(data): data for data in files}
+    references = [{"sha256": digest, "path": "last.json"} for digest in by_digest]
+    plan = {"recovery": {"last_inventories": references, **recovery}}
+    ctx = context(SimpleNamespace(hsm=lambda _: hsm), plan=plan)
+    return replace(ctx, objects=SimpleNamespace(get_object=by_digest.__getitem__))
+
+
+def open_items(kind: str, ctx: Any) -> list[Change]:
+    changes = asyncio.run(KINDS[kind].compare(ctx))
+    return [change for change in changes if change.next is not Next.NOTHING]
+
+
+def test_an_administrator_who_has_come_back_is_a_manual_task_with_the_command():
+    (change,) = open_items("local-roles", follow_up(Hsm([ADA, MALLORY]), inventory()))
+
+    assert change.next is Next.PEOPLE
+    assert change.commands == (
+        (
+            "az keyvault role assignment delete --hsm-name target --assignee-object-id mallory"
+            f" --role {ADMINISTRATOR} --scope /"
+        ),
+    )
+
+
+@pytest.mark.parametrize("kind", ["local-roles", "key-versions"])
+def test_nothing_is_compared_after_a_recovery_that_restored_nothing(kind):
+    assert open_items(kind, follow_up(Hsm([MALLORY], [PAYMENTS]))) == []
+
+
+def test_the_role_of_a_consumer_is_expected_but_no_other_role_of_its_identity():
+    needed = RoleAssignment("4", "/keys/tde", CRYPTO_SERVICE_USER, "mi")
+    further = RoleAssignment("5", "/", ADMINISTRATOR, "mi")
+
+    (change,) = open_items("local-roles", follow_up(Hsm([ADA, needed, further]), inventory()))
+
+    assert ADMINISTRATOR in change.commands[0]
+
+
+def test_a_role_that_a_run_has_granted_is_expected(monkeypatch):
+    async def is_there(_: Any) -> None:
+        return None
+
+    monkeypatch.setattr("drengine.actions.hsm.grants.named_target", is_there)
+    hsm = Hsm()
+    ctx = follow_up(hsm, inventory())
+    asyncio.run(GRANT.start(replace(ctx, before={"grant": ["found-late", "/keys/tde"]})))
+
+    assert len(hsm.roles) == 2
+    assert open_items("local-roles", ctx) == []
+
+
+def test_a_missing_role_names_its_principal_for_the_gate_and_is_assigned():
+    ctx = follow_up(Hsm(), inventory([ADA, APP]))
+
+    (change,) = open_items("local-roles", ctx)
+    asyncio.run(KINDS["local-roles"].send(ctx, {"id": change.id, "body": change.body}))
+
+    assert (change.next, change.parties) == (Next.PUT, ("app",))
+    assert open_items("local-roles", ctx) == []
+
+
+def test_a_missing_role_without_a_definition_says_that_the_definition_comes_first():
+    ctx = follow_up(Hsm(), inventory([ADA, replace(APP, role="custom")]))
+
+    (change,) = open_items("local-roles", ctx)
+
+    assert (change.next, "First create the definition" in change.why) == (Next.PEOPLE, True)
+
+
+def test_a_role_that_a_newer_backup_lacks_is_not_assigned_by_the_run():
+    ctx = follow_up(Hsm(), inventory([ADA, MALLORY]), content_at="2026-11-02T00:00:00Z")
+
+    assert [change.next for change in open_items("local-roles", ctx)] == [Next.PEOPLE]
+
+
+@pytest.mark.parametrize(("content_at", "is_newer"), [("2026-11-02T00:00:00Z", True), ("", False)])
+def test_a_role_that_only_a_newer_backup_has_may_be_intended(content_at, is_newer):
+    ctx = follow_up(Hsm([ADA, MALLORY]), inventory(), content_at=content_at)
+
+    (change,) = open_items("local-roles", ctx)
+    assert ("on purpose" in change.why) == is_newer
+
+
+def test_a_second_loss_neither_hides_a_returned_role_nor_puts_it_back():
+    inventories = inventory([ADA, MALLORY]), inventory()
+
+    assert len(open_items("local-roles", follow_up(Hsm([ADA, MALLORY]), *inventories))) == 1
+    assert open_items("local-roles", follow_up(Hsm(), *inventories)) == []
+
+
+@pytest.mark.parametrize("recorded", [[TDE], [TDE, replace(PAYMENTS, enabled=False)]])
+def test_a_deleted_or_disabled_key_that_has_come_back_counts_until_it_is_disabled(recorded):
+    last = inventory(keys=recorded)
+
+    (change,) = open_items("key-versions", follow_up(Hsm(keys=[TDE, PAYMENTS]), last))
+
+    assert change.commands == (
+        "az keyvault key set-attributes --hsm-name target -n payments --version 1 --enabled false",
+    )
+    corrected = Hsm(keys=[TDE, replace(PAYMENTS, enabled=False)])
+    assert open_items("key-versions", follow_up(corrected, last)) == []
+
+
+@pytest.mark.parametrize(
+    "evidence",
+    [
+        {"instances": [{**INSTANCE, "keys": [{"uri": PAYMENTS.kid.replace("target", "source")}]}]},
+        {"lost": [{"kind": "key", "key": key_entry(PAYMENTS)}]},
+    ],
+)
+def test_no_command_disables_a_version_that_is_linked_or_was_lost(evidence):
+    last = {**inventory(), **evidence}
+
+    (change,) = open_items("key-versions", follow_up(Hsm(keys=[TDE, PAYMENTS]), last))
+
+    assert (change.commands, change.task and change.task.command) == ((), "")
+
+
+def test_no_command_disables_the_key_of_a_consumer():
+    last = inventory(keys=[replace(TDE, enabled=False)])
+
+    (change,) = open_items("key-versions", follow_up(Hsm(), last))
+
+    assert (change.commands, change.task and change.task.command) == ((), "")
+
+
+def test_a_newer_key_and_one_that_has_expired_as_recorded_are_no_differences():
+    expired = replace(PAYMENTS, exp=TAKEN + 60)
+    hsm = Hsm(keys=[TDE, expired, key("new", created=TAKEN + 60)])
+
+    assert open_items("key-versions", follow_up(hsm, inventory(keys=[TDE, expired]))) == []
+
+
+def test_accepting_missing_versions_covers_no_further_ones():
+    def find_id(*recorded: KeyVersion) -> str:
+        (change,) = open_items("key-versions", follow_up(Hsm(), inventory(keys=[TDE, *recorded])))
+        return item_id("key-versions", change)
+
+    assert find_id(PAYMENTS) == find_id(PAYMENTS) != find_id(PAYMENTS, key("orders"))
+
+
+@pytest.mark.parametrize("kind", ["local-roles", "key-versions"])
+def test_what_cannot_be_read_is_not_in_place(kind):
+    hsm = Hsm(error=NotAuthorized("refused", status=403))
+
+    assert [change.next for change in open_items(kind, follow_up(hsm, inventory()))] == [
+        Next.PEOPLE
+    ]
+
+
+@pytest.mark.parametrize("kind", ["local-roles", "key-versions"])
+def test_an_incomplete_inventory_is_compared_by_hand(kind):
+    ctx = follow_up(Hsm(), {**inventory(), "roles": None})
+
+    assert [change.next for change in open_items(kind, ctx)] == [Next.PEOPLE]
+
+
+def at_gate(hsm: Any, recorded: dict[str, Any]) -> Any:
+    ctx = context(SimpleNamespace(hsm=lambda _: hsm), inventory=recorded)
+    return asyncio.run(reverted_changes.observe_turned_back(ctx))
+
+
+def test_the_gate_shows_both_directions():
+    recorded = inventory(keys=[TDE, key("orders"), replace(PAYMENTS, enabled=False)])
+
+    fact = at_gate(Hsm([MALLORY], [TDE, PAYMENTS]), recorded)
+
+    assert [row["principal"] for row in fact["returned_roles"]] == ["mallory"]
+    assert [row["principal"] for row in fact["missing_roles"]] == ["ada"]
+    assert (fact["returned_keys"], fact["missing_keys"]) == (["payments/1"], ["orders/1"])
+
+
+def test_neither_an_error_nor_a_hanging_read_keeps_the_gate_from_asking(monkeypatch):
+    monkeypatch.setattr(reverted_changes, "_GATE_SECONDS", 0)
+    hanging = SimpleNamespace(role_assignments=asyncio.Event().wait)
+
+    assert "returned_roles" not in at_gate(hanging, inventory())
+    monkeypatch.undo()
+    assert at_gate(Hsm(error=AzureError("down", transient=True)), inventory())["unread"] == "down"
+
+
+def test_terraform_does_not_import_an_administrator_who_has_come_back():
+    lost = LostHsmRecord("source", "/source", "https://source.managedhsm.azure.net", {})
+    returned = [Role("/", ADMINISTRATOR, "mallory")]
+    current = CurrentEstate(target(), roles=[ADA, MALLORY], returned_roles=returned)
+
+    edits = edits_of(lost, current, ())
+
+    assert [edit.name for edit in edits if edit.type == LOCAL_ROLE] == [ADA.name]
+    assert "for mallory" in instructions(lost, current, None)

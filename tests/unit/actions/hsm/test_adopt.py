@@ -1,0 +1,199 @@
+"""Only an HSM of which an ended run's journal proves everything is taken over."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.fake_reads import RUN, context, target
+
+from drengine.actions.action import Kept, PastRun
+from drengine.actions.hsm.adopt import ADOPT, discover_abandoned, observe_abandoned
+from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
+from drengine.actions.rules.target import adoptable
+from drengine.common.errors import GuardError, InputError
+from drengine.common.ids import RunId
+from drengine.engine.state.records import Head
+from drengine.engine.state.run import Effect, RunState, RunStatus, StepState, StepStatus
+from drengine.estate.azure_resources import Operation, OperationKind, RoleAssignment
+from drengine.runbook.types.findings import all_hold
+from drengine.runbook.types.runbook import RunClass
+
+LEFT_BY = RunId("r-aaaaaaaaaaaa")
+MADE = "2026-11-18T11:06:45.000Z"
+JOB = Operation(OperationKind.ARM, "https://management.azure.com/job", "1", "/target")
+HSM = target(admins=("me",), tags={RUN_TAG: LEFT_BY, "theirs": "kept"}, created_at=MADE)
+ACTIVE = replace(HSM, activation_status="Active")
+DONE = StepState("done", StepStatus.SUCCEEDED, sends=1, effect=Effect.TOOK_EFFECT)
+CREATED = replace(DONE, operation=JOB, outputs={"id": "/target", "created_at": MADE})
+UNKNOWN = replace(DONE, status=StepStatus.UNKNOWN, effect=Effect.IN_FLIGHT)
+CREATE, UPLOAD, RESTORE = "hsm.create", "securitydomain.upload", "hsm.restore"
+STATE = RunState(
+    run=LEFT_BY,
+    run_class=RunClass.DRILL,
+    first_record={
+        "inputs": {"target_hsm": "target", "resource_group": "rg", "sd_file": {"sha256": "sd"}},
+        "cloud": {"principal": "ME"},
+    },
+    head=Head(9, "0" * 64),
+    status=RunStatus.CANCELLED,
+    steps={},
+    finished_ms=1_795_000_000_000,
+)
+
+
+def past(steps: Any = None, found: Any = None, **changes: Any) -> PastRun:
+    """Return the run that created the HSM, with what else it has done."""
+    return PastRun(replace(STATE, **changes), {CREATE: CREATED, **(steps or {})}, found or {})
+
+
+class Azure:
+    """A subscription with one HSM; `patches` is what was sent."""
+
+    def __init__(self, hsm: Any, *others: str) -> None:
+        self.found, self.patches = hsm, []
+        self.roles = [RoleAssignment("r", "/", "any", who) for who in ("me", *others)]
+
+    async def get(self, *_: str) -> Any:
+        return self.found
+
+    async def role_assignments(self) -> Any:
+        return self.roles
+
+    async def start_update(self, group: str, name: str, patch: Any) -> Operation:
+        self.patches.append((group, name, patch))
+        return JOB
+
+    def cloud(self) -> Any:
+        return SimpleNamespace(hsms=self, hsm=lambda _: self)
+
+
+def discover(run: PastRun, azure: Azure, **values: Any) -> dict[str, Any]:
+    """Return what a plan is told of the HSM."""
+    given = {
+        "run": LEFT_BY,
+        "source_hsm": "source",
+        "target_hsm": "target",
+        "resource_group": "rg",
+        "location": "northeurope",
+        "sd_file": {"sha256": "sd"},
+        **values,
+    }
+    ctx = context(azure.cloud(), values=given, past_run=lambda _: run)
+    return asyncio.run(discover_abandoned(ctx))
+
+
+def adopting(azure: Azure, left: Any) -> Any:
+    """Return what the steps of the next run are given."""
+    inputs = {"location": "northeurope"}
+    return context(azure.cloud(), plan={"abandoned": left}, holder="0.abcd", inputs=inputs)
+
+
+def test_the_plan_knows_whether_the_hsm_has_its_security_domain():
+    assert discover(past(), Azure(HSM))["domain"] == ""
+    left = discover(past({UPLOAD: DONE}), Azure(ACTIVE))
+    assert (left["run"], left["domain"], left["administrators"]) == (LEFT_BY, "sd", ["me"])
+
+
+def test_a_run_that_had_adopted_the_hsm_itself_leaves_it_as_well():
+    first = discover(past({UPLOAD: DONE}), Azure(ACTIVE))
+    second = PastRun(replace(STATE, run=RUN), {CREATE: StepState("c")}, {"abandoned": first})
+    tagged = replace(ACTIVE, tags={RUN_TAG: str(RUN)})
+    assert discover(second, Azure(tagged)) == {**first, "run": str(RUN)}
+    with pytest.raises(InputError, match="it carries the run tag"):
+        discover(second, Azure(ACTIVE))
+
+
+@pytest.mark.parametrize(
+    ("run", "why"),
+    [
+        (past(status=RunStatus.WAITING), "is waiting, and can still use it"),
+        (past(status=RunStatus.ROLLING_BACK), "is rolling back"),
+        (past(handed_to="another host"), "was handed over to another host"),
+        (past(run_class=RunClass.INCIDENT), "class incident, this one is of class drill"),
+        (past({CREATE: StepState("c")}), "no create of this run"),
+        (past({RESTORE: DONE}), "holds the keys already"),
+        (past({RESTORE: UNKNOWN}), "sent a restore, and what came of it is not known"),
+        (past({UPLOAD: UNKNOWN}), "sent a security domain, and what came of it is not known"),
+    ],
+)
+def test_a_journal_that_does_not_prove_enough_refuses_the_plan(run, why):
+    with pytest.raises(InputError, match=why):
+        discover(run, Azure(HSM))
+
+
+@pytest.mark.parametrize(
+    ("hsm", "why"),
+    [
+        (None, "has no HSM of that name"),
+        (replace(HSM, id="/other"), "its id is /other"),
+        (replace(HSM, created_at="2026-11-19T00:00:00Z"), "it was created at 2026-11-19"),
+        (replace(HSM, tags={}), "it carries the run tag None"),
+        (replace(HSM, tags={**HSM.tags, HOLDER_TAG: "1.beef"}), "another host has taken"),
+        (replace(HSM, provisioning_state="Failed"), "it is Failed"),
+        (ACTIVE, "a security domain that run did not upload"),
+        (replace(HSM, admins=("me", "eve")), "eve may administer it"),
+        (replace(HSM, admins=()), "this principal is not among its administrators"),
+    ],
+)
+def test_an_hsm_that_is_not_as_the_journal_has_it_refuses_the_plan(hsm, why):
+    with pytest.raises(InputError, match=why):
+        discover(past(), Azure(hsm))
+
+
+def test_an_active_hsm_on_which_somebody_else_has_a_role_is_refused():
+    with pytest.raises(InputError, match="eve may administer it"):
+        discover(past({UPLOAD: DONE}), Azure(ACTIVE, "Eve"))
+
+
+@pytest.mark.parametrize(
+    ("values", "why"),
+    [
+        ({"sd_file": {"sha256": "other"}}, "the security domain of another file, SHA-256 sd"),
+        ({"source_hsm": "TARGET"}, "under the lost one's name"),
+        ({"storage_identity": "/identity"}, "it does not have the identity /identity"),
+    ],
+)
+def test_a_plan_that_the_hsm_does_not_fit_is_refused(values, why):
+    with pytest.raises(InputError, match=why):
+        discover(past({UPLOAD: DONE}), Azure(ACTIVE), **values)
+
+
+def test_the_gate_shows_the_hsm_as_it_is_now():
+    left = discover(past(), Azure(HSM))
+    for hsm, holds in ((HSM, True), (ACTIVE, False), (None, False), (replace(HSM, tags={}), False)):
+        ctx = adopting(Azure(hsm), left)
+        facts = asyncio.run(observe_abandoned(ctx))
+        assert all_hold(adoptable({"abandoned-hsm": facts}, ctx)) is holds
+    assert asyncio.run(observe_abandoned(context(None))) == {}
+
+
+def test_the_facts_stay_the_same_once_the_hsm_has_the_new_tag():
+    left = discover(past(), Azure(HSM))
+    ours = replace(HSM, tags={RUN_TAG: str(RUN)})
+    seen = [asyncio.run(observe_abandoned(adopting(Azure(hsm), left))) for hsm in (HSM, ours)]
+    assert seen[0] == seen[1]
+
+
+def test_the_hsm_gets_this_runs_tags_and_keeps_the_others():
+    azure = Azure(HSM)
+    ctx = adopting(azure, {"run": LEFT_BY})
+    asyncio.run(ADOPT.start(ctx))
+    tags = {RUN_TAG: str(RUN), HOLDER_TAG: "0.abcd", "theirs": "kept"}
+    assert azure.patches == [("rg", "target", {"tags": tags})]
+
+
+def test_an_hsm_that_another_run_has_taken_meanwhile_is_left_alone():
+    azure = Azure(replace(HSM, tags={RUN_TAG: "r-another"}))
+    with pytest.raises(GuardError, match="another run's tag since"):
+        asyncio.run(ADOPT.start(adopting(azure, {"run": LEFT_BY})))
+    assert azure.patches == []
+
+
+def test_a_rollback_leaves_an_adopted_hsm_where_it_is():
+    kept = asyncio.run(ADOPT.may_undo(adopting(Azure(HSM), {"run": LEFT_BY})))
+    assert isinstance(kept, Kept)
+    assert "az keyvault delete --hsm-name target -g rg" in kept.why

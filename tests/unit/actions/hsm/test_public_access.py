@@ -1,0 +1,118 @@
+"""Where a policy forbids public access, the HSM is made without it and people make a way there."""
+
+from __future__ import annotations
+
+import asyncio
+from copy import copy
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.fake_reads import context, ours
+
+from drengine.actions.hsm.create import CREATE, new_hsm
+from drengine.actions.hsm.policies import observe_policies
+from drengine.actions.registry import REGISTRY
+from drengine.actions.rules.network import endpoints_prepared
+from drengine.azure.hsms import hsm_body
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.ids import RunId
+from drengine.engine.core.retry import error_body
+
+PLACE = {"resource_group": "rg", "name": "target", "location": "westeurope"}
+REFUSED = NotAuthorized("Client address is not authorized", status=403)
+NO_ADDRESS = AzureError("the name does not resolve", transient=True)
+
+
+def sent(**values: Any) -> Any:
+    return hsm_body(new_hsm(context(None, values={**PLACE, **values})))["properties"]
+
+
+def test_the_hsm_is_open_unless_the_inputs_say_otherwise():
+    assert "publicNetworkAccess" not in sent()
+    assert "publicNetworkAccess" not in sent(public_access=True)
+    assert sent()["networkAcls"]["defaultAction"] == "Allow"
+
+
+def test_an_hsm_without_public_access_has_the_default_action_by_which_the_policy_judges():
+    closed = sent(public_access=False)
+    assert closed["publicNetworkAccess"] == "Disabled"
+    assert closed["networkAcls"] == {"bypass": "AzureServices", "defaultAction": "Deny"}
+    by_hand = CREATE.manual(context(None, values={**PLACE, "public_access": False}))
+    assert (
+        "--public-network-access Disabled --default-action Deny --bypass AzureServices" in by_hand
+    )
+
+
+def exchange_key(error: AzureError, *, public_access: bool, **found: Any) -> dict[str, Any]:
+    """Return what is recorded where the exchange key cannot be read."""
+
+    async def transfer_key() -> Any:
+        raise copy(error)  # the action changes it
+
+    async def get(*_: str) -> Any:
+        return ours(**found)
+
+    cloud = SimpleNamespace(
+        hsms=SimpleNamespace(get=get), hsm=lambda _: SimpleNamespace(transfer_key=transfer_key)
+    )
+    given = context(cloud, inputs={"public_access": public_access})
+    with pytest.raises(AzureError) as caught:
+        asyncio.run(REGISTRY.actions["securitydomain.exchange_key"].start(given))
+    return error_body(caught.value, RunId("r-0123456789ab"))
+
+
+def test_a_closed_hsm_is_no_matter_of_patience_where_it_was_to_be_open():
+    assert "patience_ms" not in exchange_key(REFUSED, public_access=True)
+
+
+def test_the_run_waits_for_a_way_to_an_hsm_that_a_policy_has_closed():
+    body = exchange_key(REFUSED, public_access=True, network={"defaultAction": "Deny"})
+    assert body["patience_ms"] == 24 * 3_600_000
+
+
+def test_a_firewall_that_lets_other_addresses_in_is_an_answer():
+    network = {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.7/32"}]}
+    assert "patience_ms" not in exchange_key(REFUSED, public_access=True, network=network)
+
+
+def test_azure_policy_is_asked_about_the_firewall_that_a_rehearsal_sends():
+    async def policies_against(new: Any) -> list[str]:
+        return [] if new.network["defaultAction"] == "Deny" else ["no open HSMs"]
+
+    cloud = SimpleNamespace(subscription=SimpleNamespace(policies_against=policies_against))
+    ctx = context(cloud, inputs={"operator_addresses": ["203.0.113.7"]})
+    assert asyncio.run(observe_policies(ctx)) == {"denying": []}
+
+
+@pytest.mark.parametrize("error", [REFUSED, NO_ADDRESS], ids=["refused", "no address"])
+def test_the_run_waits_a_day_for_a_private_endpoint_and_names_the_command(error):
+    body = exchange_key(error, public_access=False)
+    assert body["patience_ms"] == 24 * 3_600_000
+    assert "az network private-endpoint create" in body["hint"]
+
+
+def test_the_plan_says_that_a_private_endpoint_is_needed():
+    ctx: Any = context(None, inputs={"public_access": False})
+    facts = {"network-before": {"needs_endpoint": False, "endpoints": []}}
+    (found,) = endpoints_prepared(facts, ctx)
+    assert "by a private endpoint only" in found.message
+
+
+def test_the_network_rules_of_before_do_not_open_what_a_policy_keeps_closed():
+    updates = []
+
+    async def get(*_: str) -> Any:
+        return ours(public_access="Disabled", private_endpoints=("mine",))
+
+    async def start_update(_group: str, _name: str, body: Any) -> Any:
+        updates.append(body["properties"])
+        return {}
+
+    cloud = SimpleNamespace(hsms=SimpleNamespace(get=get, start_update=start_update))
+    inventory = {"hsm": {"name": "source", "public_access": "Enabled"}}
+    given = context(cloud, inputs={"public_access": False}, inventory=inventory)
+    asyncio.run(REGISTRY.actions["hsm.configure_network"].start(given))
+    (sent_rules,) = updates
+    assert sent_rules["publicNetworkAccess"] == "Disabled"
+    assert sent_rules["networkAcls"]["defaultAction"] == "Deny"

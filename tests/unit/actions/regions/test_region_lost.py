@@ -1,0 +1,194 @@
+"""What the loss of a region means for each group, and which HSM is rebuilt for it."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from support.fake_reads import context, target
+
+from drengine.actions.permissions import observe_failover_rights
+from drengine.actions.regions.region_lost import (
+    discover_lost_region,
+    observe_failovers,
+    observe_hsm_response,
+    observe_lost_region,
+)
+from drengine.actions.rules.failover import (
+    may_fail_over,
+    region_is_lost,
+    sides_are_apart,
+    warn_of_data_loss,
+)
+from drengine.common.errors import AzureError, NotAuthorized
+from drengine.estate.azure_resources import FailoverGroup, Permission
+from drengine.runbook.types.findings import Severity
+
+WEST, NORTH = "westeurope", "northeurope"
+
+
+def member(name: str, region: str) -> dict[str, Any]:
+    databases = [{"name": f"db-{name[0]}", "status": "Online"}]
+    place = {"resource_group": "rg", "location": region, "databases": databases}
+    return {"id": f"/{name}", "name": name, **place}
+
+
+def group(name: str, *members: dict[str, Any]) -> dict[str, Any]:
+    known = {"name": name, "resource_group": "rg"} if len(members) > 1 else None
+    return {"name": name, "id": name, "failover_group": known, "members": list(members)}
+
+
+GROUPS = [
+    group("lost", member("a1", WEST), member("a2", NORTH)),
+    group("copied", member("b1", NORTH), member("b2", WEST)),
+    group("alone", member("c", WEST)),
+    group("far", member("d", NORTH)),
+]
+
+
+class Azure:
+    """Failover groups as the north sees them, and the HSM."""
+
+    def __init__(self, *regions: str, state: str = "SUSPENDED", refuses: Any = None) -> None:
+        self.sql = self.hsms = self
+        self.state, self.refuses = state, refuses
+        self.listed = [target(name="source", location=regions[0], regions=regions[1:])]
+
+    async def failover_groups(self, _: Any) -> list[FailoverGroup]:
+        place = ("rg", NORTH)
+        return [
+            FailoverGroup("", "lost", *place, "Secondary", self.state, "/a1", "/a2"),
+            FailoverGroup("", "copied", *place, "Primary", self.state, "/b1", "/b2"),
+        ]
+
+    async def all(self) -> Any:
+        return self.listed
+
+    def hsm(self, _: str) -> Any:
+        return self
+
+    async def ask(self) -> None:
+        if self.refuses:
+            raise self.refuses
+
+
+def found(azure: Azure, **more: Any) -> dict[str, Any]:
+    values = {"hsm": "source", "region": "West Europe", "groups": GROUPS, **more}
+    return asyncio.run(discover_lost_region(context(azure, values=values)))
+
+
+def test_a_group_that_lost_its_primary_fails_over_and_the_others_stay() -> None:
+    lost = found(Azure(WEST))
+    assert [(one["name"], one["to"], one["data_loss"]) for one in lost["failovers"]] == [
+        ("lost", NORTH, True)
+    ]
+    assert (lost["forced"], lost["copies"], lost["alone"]) == (["lost"], ["copied"], ["c"])
+    assert lost["instances"] == ["a1", "b2", "c"]
+    assert (lost["hit"], found(Azure(NORTH))["hit"]) == (True, False)
+    left = {one["name"]: [member["name"] for member in one["members"]] for one in lost["living"]}
+    assert left == {"lost": ["a2"], "copied": ["b1"], "far": ["d"]}
+
+
+def test_where_both_sides_are_in_sync_only_people_have_data_given_up() -> None:
+    azure = Azure(WEST, state="CATCH_UP")
+    assert found(azure)["forced"] == []
+    assert found(azure, forced=True)["forced"] == ["lost"]
+
+
+DOWN = AzureError("cannot be reached", transient=True)
+
+
+@pytest.mark.parametrize(
+    ("azure", "new", "told"),
+    [
+        (Azure(WEST, refuses=DOWN), "new", ""),
+        (Azure(WEST, NORTH), "source", ""),
+        (Azure(WEST, NORTH), "new", "lives on in northeurope: it must not be rebuilt"),
+        (Azure(NORTH), "new", "lives on in northeurope: it must not be rebuilt"),
+        (Azure(WEST, refuses=NotAuthorized("403", status=403)), "new", "still answers"),
+        (Azure(WEST, refuses=DOWN), "source", "its keys are gone with it"),
+    ],
+)
+def test_only_an_hsm_without_another_region_is_rebuilt(azure: Azure, new: str, told: str) -> None:
+    ctx = context(azure, plan={"lost": found(azure)}, inputs={"target_hsm": new})
+    facts = {
+        "lost-region": asyncio.run(observe_lost_region(ctx)),
+        "hsm-answer": asyncio.run(observe_hsm_response(ctx)),
+    }
+    (finding,) = region_is_lost(facts, ctx)
+    assert finding.holds is not bool(told)
+    assert told in finding.message
+
+
+def test_a_region_without_anything_of_the_hsm_is_a_mistake() -> None:
+    azure = Azure(NORTH)
+    ctx = context(azure, plan={"lost": found(azure, region="uksouth")})
+    facts = {"lost-region": asyncio.run(observe_lost_region(ctx))}
+    facts["hsm-answer"] = asyncio.run(observe_hsm_response(ctx))
+    (finding,) = region_is_lost(facts, ctx)
+    assert "neither source nor an instance that uses its keys is in uksouth" in finding.message
+    assert not finding.holds
+
+
+def test_two_people_see_what_a_forced_failover_gives_up() -> None:
+    azure = Azure(WEST)
+    inputs = {"incident_at": "2026-11-22T03:00:00Z"}
+    ctx = context(azure, plan={"lost": found(azure)}, inputs=inputs)
+    facts = asyncio.run(observe_failovers(ctx))
+    assert facts == [
+        {"group": "lost", "from": ["a1"], "to": NORTH, "databases": ["db-a"], "data_loss": True}
+    ]
+    (finding,) = warn_of_data_loss({"failovers": facts}, ctx)
+    assert finding.severity is Severity.WARN
+    assert (
+        "when the region was lost (no later than 2026-11-22T03:00:00Z) is lost" in finding.message
+    )
+
+
+@pytest.mark.parametrize(
+    ("planned", "now", "may"), [(False, False, True), (False, True, False), (True, True, True)]
+)
+def test_data_is_kept_where_the_old_primary_is_back(planned: bool, now: bool, may: bool) -> None:
+    ctx = replace(context(Azure(WEST)), values={"group": {"in_sync": planned}})
+    (finding,) = sides_are_apart(
+        {"failover": {"group": "lost", "data_loss": True, "in_sync": now}}, ctx
+    )
+    assert finding.holds is may
+
+
+def test_who_may_not_fail_over_learns_it_before_the_hsm_is_rebuilt() -> None:
+    class Bound(Azure):
+        async def permissions(self, scope: str) -> list[Permission]:
+            assert scope == "/subscriptions/s/resourceGroups/rg"
+            return [Permission(("Microsoft.Sql/locations/*/read", "*/failover/action"), ())]
+
+        async def locks(self, _: str) -> list[object]:
+            return []
+
+        deny_assignments = locks
+
+    azure = Bound(WEST)
+    azure.subscription = azure
+    ids = [f"/subscriptions/s/resourceGroups/rg/providers/x/{name}" for name in ("a1", "a2")]
+    plan = {"lost": {"failovers": [{"members": [{"id": one} for one in ids]}]}}
+    ctx = context(azure, plan=plan)
+    facts = {"failover-rights": asyncio.run(observe_failover_rights(ctx))}
+    (finding,) = may_fail_over(facts, ctx)
+    assert "forceFailoverAllowDataLoss/action on rg" in finding.message
+    assert "SQL Managed Instance Contributor" in finding.advice
+
+
+@pytest.mark.parametrize(("is_recorded", "severity"), [(True, "warn"), (False, "block")])
+def test_an_hsm_that_responds_may_have_a_region_that_its_inventory_lacks(
+    is_recorded: bool, severity: str
+) -> None:
+    azure = Azure(WEST)
+    ctx = context(azure, plan={"lost": found(azure)}, inputs={"target_hsm": "source"})
+    facts = {
+        "lost-region": asyncio.run(observe_lost_region(ctx)),
+        "hsm-answer": {"answers": True, "why": "", "is_recorded": is_recorded},
+    }
+    (finding,) = region_is_lost(facts, ctx)
+    assert finding.severity == severity

@@ -1,0 +1,49 @@
+"""The table of Azure's error codes covers the specification, and decides retries and proofs."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from support.sql_error_codes import STATUS_OF
+
+from drengine.common.errors import AzureError
+from drengine.common.ids import RunId
+from drengine.engine.core.retry import error_body
+from drengine.estate.azure_error_codes import SERVICE_CODES, TABLE
+from drengine.estate.consumers.key_validation import KeyValidation
+
+NEEDS_ROW = re.compile(
+    "Key|Akv|AKV|CMK|Protector|[Aa]ccessible"
+    "|Role|Permission|Identity|Adal"
+    "|Network|Dns|Resolv|Connect"
+    "|Busy|InProgress|Ongoing|Conflicting|TooMany"
+)
+
+
+def test_each_listed_code_about_a_key_a_role_the_network_or_a_busy_resource_has_a_row():
+    relevant = set(filter(NEEDS_ROW.search, STATUS_OF))
+    assert len(relevant) > 70
+    assert relevant - SERVICE_CODES.keys() == set()
+
+
+def test_no_code_has_two_rows():
+    assert sum(len(row.codes) for row in TABLE) == len(SERVICE_CODES)
+
+
+@pytest.mark.parametrize(
+    ("code", "minutes", "is_proof"),
+    [
+        ("AkvKeyDNS", 12, True),
+        ("AkvKeyTimeout", 12, True),
+        ("AkvKeyAccessGeneral403", 12, True),
+        ("AkvKeyOperationNotAllowed", 0, True),
+        ("UpdateSloInProgress", 30, False),
+        ("SecurityInvalidAzureKeyVaultRecoveryLevel", 0, False),
+        ("NewInAzure", 0, False),
+    ],
+)
+def test_how_long_a_code_is_retried_is_independent_of_what_it_proves(code, minutes, is_proof):
+    body = error_body(AzureError("refused", status=400, service_code=code), RunId("r-0123456789ab"))
+    assert body.get("patience_ms", 0) == minutes * 60_000
+    assert bool(KeyValidation.of_error(code).failure) is is_proof

@@ -1,0 +1,108 @@
+"""What a run may claim of the people in it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from drengine.evidence.controls import supports_of
+from drengine.evidence.facts.types import CeremonyFacts, ClockFacts, CustodyFacts
+
+
+def split_knowledge(facts, **held):
+    """Return what is said of split knowledge (PCI DSS 3.7.6) where that ceremony was held."""
+    ceremony = CeremonyFacts("ab" * 32, "contribute", ("Ann", "Ben"), "Olga", (), True, ())
+    custody = CustodyFacts("cd" * 32, 2, ("a", "b", "c"), (), (replace(ceremony, **held),))
+    made = tuple(replace(each, ceremony="contribute") for each in facts.deliveries)
+    facts = replace(facts, custody=custody, deliveries=made)
+    return next(each for each in supports_of(facts) if each.control.id == "3.7.6")
+
+
+@pytest.fixture
+def real(tell, store, facts):
+    """A recovery in Azure, not in a lab."""
+    return facts(tell.recover(tell.Story(store, tell.make_plan(lab=False))))
+
+
+def test_each_custodian_on_a_machine_of_their_own_splits_knowledge(real):
+    assert not any("machine" in why for why in split_knowledge(real).missing)
+
+
+@pytest.mark.parametrize("held", [{"apart": False}, {"apart": None}, {"form": "combine"}])
+def test_keys_that_may_have_met_on_one_machine_split_nothing(real, held):
+    assert any("machine" in why for why in split_knowledge(real, **held).missing)
+
+
+def test_a_lab_supports_no_control_about_people(plain_run, facts):
+    found = supports_of(facts(plain_run))
+    about = [each for each in found if "a lab shows nothing about people" in each.missing]
+    assert {"AC-5", "3.7.6"} <= {each.control.id for each in about}
+    assert not any(each.is_supported for each in about)
+
+
+def redundancy(facts):
+    return next(each for each in supports_of(facts) if each.control.id == "A.8.14")
+
+
+def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
+    lost = "copies of databases in a secondary are still to be seeded"
+    assert lost not in redundancy(real).missing
+    assert lost in redundancy(replace(real, lost_copies=("sqlmi-b/orders",))).missing
+    assert lost not in redundancy(replace(real, work_left=("lock the HSM",))).missing
+
+
+def test_steps_that_were_skipped_count_as_driven_by_nobody(real):
+    def driven(facts):
+        told = " ".join(why for each in supports_of(facts) for why in each.because)
+        return int(told.partition(" steps driven")[0].rsplit(" ", 1)[-1])
+
+    root, *others = real.runs
+    step = next(each for each in root.steps if each.action)
+    left_out = tuple(replace(s, status="skipped") if s is step else s for s in root.steps)
+    skipped = replace(real, runs=(replace(root, steps=left_out), *others))
+    assert driven(skipped) == driven(real) - 1
+
+
+@pytest.mark.parametrize("control", ["A.8.17", "10.6"])
+def test_clocks_agree_only_where_they_were_compared(real, control):
+    def shown(*ahead):
+        clocks = tuple(ClockFacts(real.created, 1, each) for each in ahead)
+        found = supports_of(replace(real, clocks=clocks))
+        return next(each for each in found if each.control.id == control)
+
+    assert shown().missing == ("the host's clock was not compared with a source of time",)
+    assert shown(900, -125_000).missing == ("the host's clock was 2m05s behind the services'",)
+    assert shown(900, -2_000).is_supported
+
+
+def test_two_approvers_of_a_recovery_say_nothing_of_who_may_delete_backups(real):
+    decision = replace(real.gates[0].decisions[0], said="approved")
+    both = tuple(replace(decision, actor=f"operator:{name}") for name in ("ada", "ben"))
+    gate = replace(real.gates[0], outcome="approved", required=2, decisions=both)
+    found = {each.control.id: each for each in supports_of(replace(real, gates=(gate,)))}
+    assert found["AC-3(2)"].is_supported
+    assert not found["CP-9(7)"].is_supported
+
+
+def test_the_limit_of_four_hours_names_the_notice_that_sets_it(real):
+    guidelines = (each for each in supports_of(real) if each.control.framework == "mas-trm-2021")
+    found = next(each for each in guidelines if each.control.id == "8.2")
+    assert any("MAS Notice FSM-N05" in why for why in (*found.because, *found.missing))
+
+
+def test_a_refreshed_standby_shows_that_a_backup_can_be_restored(real):
+    def tested(facts):
+        return next(each for each in supports_of(facts) if each.control.id == "A.8.13").because
+
+    def as_refresh(step):
+        return replace(step, action="standby.refresh") if step.action == "hsm.restore" else step
+
+    runs = tuple(replace(run, steps=tuple(map(as_refresh, run.steps))) for run in real.runs)
+    assert tested(real) == tested(replace(real, runs=runs)) != ()
+
+
+def test_a_step_that_its_condition_left_out_is_not_counted_as_a_deviation(real):
+    assert [each.kind for each in real.deviations] == ["step skipped"]
+    said = {why for each in supports_of(real) for why in each.because if "deviations" in why}
+    assert said == {"0 deviations recorded"}

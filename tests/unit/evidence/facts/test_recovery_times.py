@@ -1,0 +1,324 @@
+"""Keys back and service back have one definition, and an objective is met only from a known start."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from support.memory_store import MemoryStore
+
+from drengine.actions.registry import CATALOGUE
+from drengine.actions.rules.sql import KEY_LOST
+from drengine.common.times import instant_ms
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import LOST_LISTENERS
+from drengine.engine.state.tasks import SERVER_SETTINGS, ManualTask, task_id
+from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.consumers.listeners import DELETED_LISTENERS, WORKING_GROUPS
+from drengine.estate.recovery.outcome import (
+    KeyCount,
+    MissingFacts,
+    ProtectionFacts,
+    Reached,
+    Verdict,
+)
+from drengine.estate.recovery.purpose import RESTORES_KEY_ACCESS
+from drengine.evidence.facts.collect import FactCollector
+from drengine.evidence.facts.recovery_times import ExemptConsumer, Exemption
+from drengine.evidence.facts.times import incident_times
+from drengine.evidence.facts.types import MEASURE, THIRD_MEASURE, DatabaseLook, Moment
+from drengine.evidence.report.outcome import (
+    count_databases,
+    format_verdict,
+    headline,
+    incident_losses,
+    key_count_of,
+)
+from drengine.evidence.report.render import render_html
+from drengine.evidence.report.summary import summary_of
+from drengine.evidence.report.times import describe_downtime
+from drengine.recover.planner.fill_inputs import PlanProposal
+
+MINUTE = 60_000
+LOST_AT = "2026-11-22T09:50:00Z"
+ACTIONS = {
+    "switch": "sql.set_protector",
+    "databases": "proof.databases",
+    "failover": "sqlmi.fail_over",
+    "consumer": "proof.consumer",
+    "server": "consumer.revalidate",
+    "users": "proof.users",
+    "delete": "sqlmi.delete_group",
+    "inventory": "recovery.inventory",
+}
+ALL_BACK = {"without_key": [], "without_primary": [], "with_key": 2, "total": 2}
+DISKS = {"name": "disks", "kind": "disk encryption set", "to_switch": False}
+SERVER = {"name": "shop", "kind": "SQL server", "type": SQL_SERVER, "has_key": "unknown"}
+LISTENER = [{"group": "fog"}]
+
+
+@pytest.fixture
+def run(tell, journals):
+    """Return the facts of a run, and when each step ended. A step is (minutes, its results)."""
+
+    def finished(steps, *, summary=None, note="", measure=MEASURE, after=None, **inputs):
+        text = "apiVersion: drengine/v1\nkind: Runbook\nname: way\ntitle: A way\nsteps:\n"
+        text += "".join(f"  - {{id: {name}, action: {ACTIONS[name]}}}\n" for name in steps)
+        plan = tell.make_plan(root=text, **({} if after else {"incident_at": LOST_AT}), **inputs)
+        key_path = [{"step": "switch"}] if "switch" in steps else []
+        planned = {"recovers": not after, "key_path": key_path, **(summary or {})}
+        plan = replace(plan, summary={**plan.summary, **planned})
+        store, ended = MemoryStore(), {}
+        story = tell.Story(store, plan, start=after.last.at_ms if after else tell.START_MS)
+        story.create(text=text, actions={name: ACTIONS[name] for name in steps})
+        for name, (minutes, results) in steps.items():
+            ended[name] = story.reads(name, minutes=minutes, **results).now
+        if note:
+            story.say(R.NOTE, actor="operator:dana", incident_at=note, why="from the audit log")
+        story.say(R.RUN_FINISHED, why="done")
+        collector = FactCollector(plan)
+        for records in journals(store).values():
+            collector.take(records)
+        return collector.facts(measure), ended
+
+    return finished
+
+
+@pytest.fixture
+def steps(tell):
+    """Return a recovery's steps, with further ones before the search, and that search's result."""
+
+    def with_search(found=None, **further):
+        databases = (10, {"evidence": tell.DATABASES})
+        search = (5, {"evidence": ALL_BACK | (found or {})})
+        return {"switch": (20, {}), "databases": databases, **further, "users": search}
+
+    return with_search
+
+
+def test_keys_are_back_with_the_switch_and_service_with_the_last_database(run, steps):
+    facts, ended = run(steps())
+    times = facts.recovery_times
+    assert (times.keys_back_ms, times.service_back_ms) == (ended["switch"], ended["databases"])
+    assert (times.start_ms, times.is_start_known) == (instant_ms(LOST_AT), True)
+    assert (facts.rto.actual_ms, facts.rto.reached) == (times.service_back_after_ms, Reached.MET)
+
+
+def test_service_is_not_back_before_a_late_failover(run, steps):
+    facts, ended = run(steps(failover=(300, {})))
+    assert facts.recovery_times.service_back_ms == facts.rto.to_ms == ended["failover"]
+    assert facts.verdict is Verdict.OBJECTIVE_MISSED
+    assert "The last failover group had a writable primary on" in summary_of(facts)
+
+
+def test_an_earlier_measure_keeps_its_verdict_without_the_failover(run, steps):
+    facts, ended = run(steps(failover=(300, {})), measure=THIRD_MEASURE)
+    assert (facts.verdict, facts.rto.to_ms) == (Verdict.RECOVERED, ended["databases"])
+    assert facts.recovery_times.service_back_ms == ended["failover"]
+
+
+def test_a_consumer_that_only_the_search_confirms_is_back_with_the_search(run, steps):
+    facts, ended = run(steps({"unplanned": ["shop"]}))
+    assert facts.recovery_times.service_back_ms == ended["users"]
+
+
+@pytest.mark.parametrize(
+    ("found", "name"), [({"without_key": [DISKS]}, "disks"), ({"without_primary": ["fog"]}, "fog")]
+)
+def test_service_waits_for_a_consumer_without_key_and_a_group_without_primary(
+    run, steps, found, name
+):
+    times = run(steps(found))[0].recovery_times
+    assert (times.service_back_ms, times.waits_for) == (None, (name,))
+
+
+def test_consumers_that_do_not_count_are_listed_beside_the_time(run, steps):
+    found = {"stopped": ["parked"], "named": ["payments"]}
+    facts, ended = run(steps(found), written_off_instances=["/x/gone"])
+    assert facts.recovery_times.service_back_ms == ended["databases"]
+    listed = "parked (stopped), gone (written off) and payments (only named)"
+    assert f"<dt>Not in these times</dt><dd>{listed}</dd>" in render_html(facts)
+
+
+def test_an_incident_has_its_service_back_when_a_follow_up_switches_the_last_consumer(run, steps):
+    recovery, ended = run(steps({"without_key": [DISKS]}))
+    proof = {"evidence": {"consumers": [{"name": "disks", "problem": ""}]}}
+    follow_up, later = run({"consumer": (60, proof), "inventory": (90, {})}, after=recovery)
+    times = incident_times([recovery, follow_up])
+    assert (times.keys_back_ms, times.service_back_ms) == (ended["switch"], later["consumer"])
+
+
+def test_a_group_that_a_later_run_leaves_out_is_listed_with_its_instance(run, steps):
+    found = {"without_key": [DISKS | {"name": "mi-a"}], "without_primary": ["fog"]}
+    recovery, _ = run(steps(found))
+    later, _ = run(steps(found), after=recovery)
+    left_out = replace(
+        recovery.recovery_times,
+        waits_for=(),
+        not_counted=(ExemptConsumer("fog", Exemption.LEFT_OUT),),
+    )
+    times = incident_times([recovery, replace(later, recovery_times=left_out)])
+    assert [*map(str, times.not_counted)] == ["mi-a (left out)", "fog (left out)"]
+    assert times.service_back_ms == later.finished.at_ms
+
+
+def test_a_noted_start_after_the_deletion_is_not_a_known_start(run, steps):
+    summary = {"incident_is_latest": True, "loss": {"deleted_at": "2026-11-22T09:20:00Z"}}
+    facts, _ = run(steps(), summary=summary, note="2026-11-22T09:33:00Z")
+    assert facts.rto.reached is Reached.NOT_KNOWN
+
+
+@pytest.mark.parametrize("was_gone", [False, True])
+def test_the_outage_of_a_listener_has_its_own_length(run, steps, was_gone):
+    found_gone = {"outputs": {LOST_LISTENERS: LISTENER}} if was_gone else {}
+    recovery, ended = run(steps(inventory=(1, found_gone)))
+    reseeding = {
+        "delete": (1, {"outputs": {DELETED_LISTENERS: LISTENER}}),
+        "inventory": (75, {"outputs": {WORKING_GROUPS: ["fog"]}}),
+    }
+    follow_up, later = run(reseeding, after=recovery)
+    times = incident_times([recovery, follow_up])
+    from_ms = instant_ms(LOST_AT) if was_gone else follow_up.created.at_ms
+    assert [outage.length_ms for outage in times.listener_outages] == [later["inventory"] - from_ms]
+    assert times.service_back_ms == ended["databases"]
+
+
+def test_an_objective_is_not_met_from_the_latest_possible_start(run, steps):
+    facts, _ = run(steps(), summary={"incident_is_latest": True})
+    assert (facts.verdict, facts.rto.reached) == (Verdict.RECOVERED, Reached.NOT_KNOWN)
+    assert "<dt>Service back</dt><dd>after at least " in render_html(facts)
+
+
+def test_an_objective_can_be_missed_from_the_latest_possible_start(run, steps):
+    facts, _ = run(steps(failover=(300, {})), summary={"incident_is_latest": True})
+    assert facts.rto.reached is Reached.MISSED
+
+
+def test_a_person_can_name_the_start_that_azure_does_not_show(run, steps):
+    earlier = "2026-11-22T09:33:00Z"
+    facts, _ = run(steps(), summary={"incident_is_latest": True}, note=earlier)
+    assert (facts.rto.from_ms, facts.rto.reached) == (instant_ms(earlier), Reached.MET)
+
+
+@pytest.mark.parametrize(
+    ("measure", "reached"), [(MEASURE, Reached.NOT_KNOWN), (THIRD_MEASURE, Reached.MET)]
+)
+def test_an_older_plan_that_starts_at_the_log_entry_of_sql_has_no_known_start(
+    tell, run, steps, measure, reached
+):
+    logged = tell.finding("T02", "inaccessible") | {"facts": {KEY_LOST: "2026-11-22T09:50:00.4Z"}}
+    facts, _ = run(steps() | {"switch": (20, {"findings": [logged]})}, measure=measure)
+    assert facts.rto.reached is reached
+
+
+@pytest.mark.parametrize(
+    ("shown", "is_latest"),
+    [
+        ({"key_lost": "2026-11-22T09:50:00.4Z"}, True),
+        ({"replaced_at": LOST_AT}, True),
+        ({"replaced_at": LOST_AT, "deletion": SimpleNamespace(at=LOST_AT)}, False),
+        ({"key_lost": "2026-11-22T10:07:00Z"}, False),
+    ],
+)
+def test_recover_knows_when_its_start_is_only_a_consequence_of_the_loss(shown, is_latest):
+    nothing = {"key_lost": "", "replaced_at": "", "deletion": None, "deleted": None}
+    proposal = PlanProposal(SimpleNamespace(**nothing | shown), {}, began=LOST_AT)
+    assert proposal.may_have_begun_earlier is is_latest
+
+
+def test_evidence_knows_every_action_that_brings_keys_back():
+    actions = {name for name, spec in CATALOGUE.actions.items() if spec.brings_key_back}
+    assert actions == RESTORES_KEY_ACCESS
+
+
+def test_people_are_shown_written_off_instances_in_counts_that_json_keeps_as_they_were(run, steps):
+    evidence = {"stopped": ["parked"], "written_off_databases": {"gone": 3}}
+    facts, _ = run(steps(evidence), written_off_instances=["/x/Gone"])
+    databases = count_databases(facts)
+    assert (databases.known - databases.total, databases.without) == (3, ())
+    assert str(key_count_of(facts)).startswith("2 of 3 ")
+    assert format_verdict(facts) == "partly recovered (without Gone)"
+    assert "Partly recovered (without Gone)" in render_html(facts)
+    stored = facts.to_json()
+    assert stored["verdict"] == "recovered"
+    assert stored["users"]["key_count"] == {"with_key": 2, "total": 2}
+
+
+@pytest.mark.parametrize(
+    ("with_key", "accepted", "is_lost"),
+    [(3, (), False), (2, (), True), (3, (MissingFacts("failover-groups", "gone"),), True)],
+)
+def test_an_excluded_instance_is_lost_until_a_comparison_finds_it(
+    run, steps, with_key, accepted, is_lost
+):
+    facts, _ = run(steps(), written_off_instances=["gone"])
+    comparison = ProtectionFacts(facts.run, accepted=accepted, key_count=KeyCount(with_key, 3))
+    assert bool(incident_losses([facts], comparison).lasting) is is_lost
+
+
+@pytest.mark.parametrize(("without_key", "named"), [(("mi-b",), ["mi-a"]), ((), [])])
+def test_an_excluded_instance_that_has_returned_is_named_while_another_is_lost(
+    run, steps, without_key, named
+):
+    databases = {"mi-a": 1, "mi-b": 1}
+    facts, _ = run(steps({"written_off_databases": databases}), written_off_instances=[*databases])
+    comparison = ProtectionFacts(facts.run, key_count=KeyCount(3, 4, without_key=without_key))
+    (loss,) = incident_losses([facts], comparison).lasting
+    assert [name for name in databases if name in loss.remedy] == named
+
+
+@pytest.mark.parametrize(
+    ("statuses", "logged_minute", "window_minutes", "expected"),
+    [
+        (["Inaccessible", "Online"], 16, 600, ["up to 4m", "window was met"]),
+        (["Inaccessible", "Online"], None, 1, ["up to 20m", "after the earliest"]),
+        (["Inaccessible"], 16, 600, ["no end is recorded"]),
+        (["Online"], None, 600, ["None of the databases"]),
+    ],
+)
+def test_the_result_has_the_downtime_and_the_auto_heal_window(
+    run, steps, statuses, logged_minute, window_minutes, expected
+):
+    facts, _ = run(steps(), autoheal_window=window_minutes * MINUTE)
+    start_ms = facts.recovery_times.start_ms
+    looks = tuple(
+        DatabaseLook("mi", "sales", Moment(start_ms + minute * MINUTE, 0), status)
+        for minute, status in enumerate(statuses, 19)
+    )
+    logged_ms = logged_minute and start_ms + logged_minute * MINUTE
+    text = describe_downtime(replace(facts, database_looks=looks, key_lost_ms=logged_ms))
+    assert [part for part in expected if part in text] == expected
+
+
+@pytest.mark.parametrize(
+    ("without_key", "task", "is_limited"),
+    [([DISKS], "other", False), ([SERVER], "other", True), ([], SERVER_SETTINGS, True)],
+)
+def test_after_an_outage_of_a_server_auto_heal_is_claimed_only_for_instances(
+    run, steps, without_key, task, is_limited
+):
+    facts, _ = run(steps({"without_key": without_key}))
+    looks = (DatabaseLook("mi", "sales", facts.last, "Online"),)
+    tasks = (ManualTask(task_id(task, "shop"), "", "check"),)
+    text = describe_downtime(replace(facts, database_looks=looks, tasks=tasks))
+    assert ("instances only" in text) is is_limited
+
+
+@pytest.mark.parametrize(
+    ("step", "without_key", "has_server"),
+    [("server", [], True), ("consumer", [SERVER], True), ("consumer", [DISKS], False)],
+)
+def test_with_only_servers_the_downtime_is_reported_as_not_measured(
+    run, step, without_key, has_server
+):
+    search = {"evidence": ALL_BACK | {"without_key": without_key}}
+    facts, _ = run({step: (1, {}), "users": (1, search)})
+    assert ("wasn't measured" in describe_downtime(facts)) is has_server
+
+
+@pytest.mark.parametrize("is_broken", [True, False])
+def test_a_broken_database_of_a_server_is_not_called_an_unchecked_key(run, steps, is_broken):
+    facts, _ = run(steps({"without_key": [SERVER | {"not_online": is_broken}]}))
+    (sentence,) = headline(facts)
+    assert ("online" in sentence, "key" in sentence) == (is_broken, not is_broken)

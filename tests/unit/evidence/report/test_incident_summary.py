@@ -1,0 +1,148 @@
+"""The report of an incident and `verify` tell the same incident, from its evidence alone."""
+
+from __future__ import annotations
+
+import html
+from dataclasses import replace
+
+import pytest
+from support.told_estate import INCIDENT
+from unit.evidence.incident_night import night, shown
+
+from drengine.evidence.facts.recovery_times import ListenerOutage
+from drengine.evidence.report.charts import incident_chart
+from drengine.evidence.report.incident_summary import round_parts, summarize_incident
+from drengine.evidence.report.render import render_html
+from drengine.evidence.report.times import describe_auto_heal
+
+__all__ = ["night"]  # a fixture
+
+MINUTE = 60_000
+LOSS = {
+    "hsm": "contoso",
+    "state": "was deleted and purged",
+    "deleted_at": INCIDENT,
+    "deleted_by": "mallory@contoso.com",
+    "noticed_at": "2026-11-22T09:32:00Z",
+    "noticed_by": "probe",
+}
+
+
+@pytest.fixture
+def recover(tell, store, facts):
+    def recovery(*, loss=None, **inputs):
+        plan = tell.make_plan(**{"incident_at": INCIDENT, **inputs})
+        if loss:
+            plan = replace(plan, summary={**plan.summary, "loss": loss})
+        return facts(tell.recover(tell.Story(store, plan)))
+
+    return recovery
+
+
+def test_the_summary_says_what_was_lost_by_whom_and_where_the_time_went(recover):
+    summary = summarize_incident([recover(loss=LOSS)])
+    rows = dict(summary.rows())
+    assert rows["HSM"].startswith("contoso was deleted and purged. ")
+    assert rows["Deletion"] == (
+        "Deleted at 2026-11-22 09:30:00Z by mallory@contoso.com, according to Azure's activity log."
+    )
+    assert rows["Detected"] == "2026-11-22 09:32:00Z, by the probe."
+    assert "<dt>Detected</dt><dd>2026-11-22 09:32:00Z, by the probe<" in render_html(
+        summary.recovery
+    )
+    assert rows["RPO"] == "The backup of the keys was 7h15m old. Objective 1d: met."
+    # 28 min until the run was started, three gates, and the ceremony.
+    assert summary.parts_ms["people"] == (28 + 7 + 9 + 4 + 9) * MINUTE
+    assert summary.parts_ms["noticing"] == 2 * MINUTE
+    assert sum(summary.parts_ms.values()) == summary.times.service_back_after_ms
+    assert [decision.name for decision in summary.decisions] == ["alice", "alice", "bob", "alice"]
+
+
+def test_what_no_plan_records_is_called_unknown(recover):
+    summary = summarize_incident([recover(incident_at="2026-11-22T09:58:00.000Z")])
+    rows = dict(summary.rows())
+    assert rows["Deletion"].startswith("Unknown")
+    assert rows["Start"].startswith("Unknown")
+    assert rows["Service back"].endswith("Objective 4h: not known.")
+    assert "noticing" not in summary.parts_ms
+
+
+def test_a_deletion_that_the_log_does_not_have_yet_has_no_known_caller(recover):
+    rows = dict(summarize_incident([recover(loss=LOSS | {"deleted_by": ""})]).rows())
+    assert "Who deleted it is unknown" in rows["Deletion"]
+
+
+def test_a_listener_that_is_still_down_stands_beside_the_service(recover):
+    recovery = recover()
+    outages = (ListenerOutage("fog", recovery.recovery_times.start_ms),)
+    times = replace(recovery.recovery_times, listener_outages=outages)
+    rows = dict(summarize_incident([replace(recovery, recovery_times=times)]).rows())
+    assert rows["Listener down"] == "fog, from 2026-11-22 09:30:00Z; no end is recorded."
+
+
+@pytest.mark.parametrize(
+    ("back_minute", "is_start_known", "expected"),
+    [
+        (
+            28,
+            True,
+            "back inside the window, 2m before the earliest deadline, 2026-11-22 10:00:00Z.",
+        ),
+        (31, True, "back 1m after the earliest deadline, 2026-11-22 10:00:00Z."),
+        (28, False, "The start is unknown, so the deadline is unknown, too."),
+        (None, True, "to have been back by the earliest deadline, 2026-11-22 10:00:00Z."),
+    ],
+)
+def test_the_keys_are_inside_the_auto_heal_window_only_from_a_known_start(
+    recover, back_minute, is_start_known, expected
+):
+    recovery = recover(autoheal_window=30 * MINUTE)
+    start_ms = recovery.recovery_times.start_ms
+    back_ms = back_minute and start_ms + back_minute * MINUTE
+    times = replace(recovery.recovery_times, keys_back_ms=back_ms, is_start_known=is_start_known)
+    text = describe_auto_heal(replace(recovery, key_lost_ms=start_ms + 5 * MINUTE), times)
+    assert "at 2026-11-22 09:35:00Z. " in text
+    assert text.endswith(expected)
+
+
+def test_the_timeline_has_the_gates_of_child_runs(recover):
+    recovery = recover()
+    child = recovery.runs[1]
+    gate = replace(recovery.gates[0], run=child.run, step=child.steps[0].id)
+    rows = incident_chart([replace(recovery, gates=(gate,))], []).rows
+    asked = [row.title for row in rows if any(mark.kind == "asked" for mark in row.marks)]
+    assert len(asked) == 1
+    assert child.steps[0].title in asked[0]
+
+
+def test_rounded_parts_add_up_to_the_printed_total():
+    parts = {"people": 30 * MINUTE + 40_000, "azure": 40 * MINUTE + 45_000, "drengine": 35_000}
+    assert round_parts(parts) == {"people": 31 * MINUTE, "azure": 41 * MINUTE, "drengine": 0}
+
+
+def test_the_timeline_has_every_irreversible_step_however_short(recover):
+    recovery = recover()
+
+    def as_instant(run):
+        marked = ("restore", "set-protector")
+        steps = [replace(step, stretches=(), irreversible=step.id in marked) for step in run.steps]
+        return replace(run, steps=tuple(steps))
+
+    runs = tuple(map(as_instant, recovery.runs))
+    chart = incident_chart([replace(recovery, runs=runs, gates=())], [])
+    assert [row.label for row in chart.rows[1:]] == [
+        "Restore the backup",
+        "Point the instances at the new HSM",
+        "Set the TDE protector",
+    ]
+    assert chart.rows[-1].note == "2 times"
+
+
+def test_verify_prints_the_summary_of_the_page(night):
+    night.estate.recover()
+    folder = night.folder()
+    on_page = html.unescape(shown(folder, "summary")).removeprefix("What happened ")
+    rows = on_page.partition(" In “Time spent”")[0]
+    assert "Service back: After 30m" in rows
+    assert "RPO: " in rows
+    assert rows in night.command("verify", folder)

@@ -1,0 +1,25 @@
+"""Runbooks are validated without the command line."""
+
+from __future__ import annotations
+
+from drengine.host.home import Home
+from drengine.host.runbooks.library import find_shipped
+from drengine.host.runbooks.validate import validate
+
+
+def test_a_step_added_between_the_branches_of_a_copy_is_valid(tmp_path):
+    step = "  - {id: dns, action: command, with: {run: ['true']}}\n"
+    text = find_shipped("mhsm-full-recovery").text.decode()
+    copy = tmp_path / "ours.yaml"
+    copy.write_text(text.replace("  - id: network\n", f"{step}  - id: network\n"))
+    assert "id: dns" in copy.read_text()
+    assert validate(Home(tmp_path), str(copy)) == (str(copy), [])
+
+
+def test_a_drill_must_clean_up_after_an_action_that_creates_an_hsm(tmp_path):
+    text = find_shipped("mhsm-rehearsal").text.decode()
+    copy = tmp_path / "ours.yaml"
+    copy.write_text(text.replace("    clean_up: true\n", ""))
+    _, (error,) = validate(Home(tmp_path), str(copy), drill=True)
+    assert text.splitlines()[error.line - 1] == "  - id: create-hsm"
+    assert validate(Home(tmp_path), str(copy))[1] == []

@@ -1,0 +1,250 @@
+"""A run's copy in the kit counts only as far as an operator signed it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from dataclasses import replace
+from threading import Event
+from types import SimpleNamespace
+from zipfile import ZipFile
+
+import pytest
+from support import kits
+from support.gated_run import Person, Place
+
+from drengine.common.errors import (
+    DrError,
+    HandedOver,
+    JournalError,
+    KitRefused,
+    Locked,
+    StoreFailed,
+)
+from drengine.driver.create_run import reserved_targets
+from drengine.engine.state.records import RecordType as R
+from drengine.host.notifications.addresses import stored_addresses
+from drengine.host.reporter import SILENT
+from drengine.host.sign_in import SignIn
+from drengine.kit.format.members import remove
+from drengine.kit.identity import Identity, save_identity
+from drengine.kit.journals import KitCopy, kit_runs, newest_head, retired_key_warnings
+from drengine.kit.options import KitOptions
+from drengine.kit.run_link import KitLink, link_to_kit
+from drengine.kit.run_versions import versions_of
+from drengine.runs.drive import with_kit
+from drengine.runs.drive.create import create_or_reserve
+from drengine.runs.drive.kit_transfer import copy_to_kit, import_from_kit
+from drengine.runs.drive.options import KitAccess, Outputs, Start
+from drengine.runs.drive.taken_over import notice_take_overs, refuse_if_taken_over
+from drengine.runs.history.home_runs import is_open_here
+from drengine.runs.status.view import read_run
+from drengine.runs.status.wait_lines import describe_needed
+
+ACCESS = KitAccess(KitOptions(), lambda me: kits.signer(me.name), lambda *_: None)
+
+
+def open_runs(kit):
+    return [newest_head(kit, head) for head in kit_runs(kit) if not head.is_over]
+
+
+@pytest.fixture
+def it(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    site = kits.Site(tmp_path, kits.with_person(kits.first_content(), "otto", "operator"))
+    for name in ("olga", "otto"):
+        save_identity(site.home(name), Identity(name, "p256", "", kits.public_key(name).public))
+    with site.open() as kit, site.home().open() as store, ExitStack() as stack:
+        place = Place(store=store, register=kit.content.people.register)
+        link_to_kit(store, run := place.chain.run, KitLink(kit.address, kit.id))
+        store.put_document(run, "approvers", place.register.to_json())
+        copy = KitCopy(kit, store, run, kits.signer("olga"))
+        yield SimpleNamespace(
+            site=site, kit=kit, store=store, place=place, run=run, copy=copy, stack=stack
+        )
+
+
+def take_over(it):
+    with it.site.open("otto", words=it.site.words) as kit:
+        import_from_kit(kit, open_runs(kit)[0], "lost", ACCESS)
+    return it.stack.enter_context(kit.home.open())
+
+
+def opened(it, outputs=None):
+    found = with_kit.RunKit(it.kit.home, it.store, it.place.world.plan, ACCESS, SILENT)
+    start = found.open(it.stack, SignIn(), Start(), outputs or Outputs())
+    found.unlock(start)
+    return found, start
+
+
+def test_the_next_process_copies_only_the_new_records(it):
+    it.copy.update()
+    before = set(it.site.root.rglob("*.zip"))
+    it.place.chain.append(R.NOTE, {"why": "new"})
+    KitCopy(it.kit, it.store, it.run, kits.signer("olga")).update()
+    (file,) = set(it.site.root.rglob("*.zip")) - before
+    with ZipFile(file) as part:
+        assert [part.read(name) for name in part.namelist()] == [*it.store.lines(it.run)][-1:]
+
+
+def test_the_copy_catches_up_after_an_outage_and_then_notices_a_take_over(it, tmp_path):
+    it.copy.update()
+    away = it.site.root.rename(tmp_path / "away")
+    it.place.chain.append(R.NOTE, {"why": "new"})
+    with pytest.raises(StoreFailed):
+        it.copy.update()
+    away.rename(it.site.root)
+    it.copy.update()
+    assert [*take_over(it).lines(it.run)][:-1] == [*it.store.lines(it.run)]
+    with pytest.raises(HandedOver):
+        it.copy.update()
+
+
+def test_a_run_that_was_taken_over_is_not_open_on_the_old_machine_and_cannot_be_cancelled(it):
+    it.copy.update()
+    it.place.chain.release()
+    notice_take_overs(it.kit)
+    refuse_if_taken_over(it.kit.home, it.store, it.run)
+    assert is_open_here(it.store, it.run)
+    take_over(it)
+    head = it.store.head(it.run)
+    notice_take_overs(it.kit)
+    assert (is_open_here(it.store, it.run), it.store.head(it.run)) == (False, head)
+    view = read_run(it.store, it.run)
+    assert (view.is_taken_over, describe_needed(view)) == (True, [])
+    with pytest.raises(HandedOver):
+        refuse_if_taken_over(it.kit.home, it.store, it.run)
+
+
+def test_an_edited_copy_is_refused_by_name(it):
+    it.copy.update()
+    (file,) = it.site.root.rglob("*.zip")
+    file.write_bytes(file.read_bytes() + b" ")
+    with pytest.raises(KitRefused, match=file.name):
+        take_over(it)
+    it.place.chain.append(R.NOTE, {"why": "new"})
+    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
+    assert take_over(it).exists(it.run)
+
+
+def test_the_daily_job_cannot_sign_a_copy(it):
+    KitCopy(it.kit, it.store, it.run, kits.signer("job")).update()
+    assert open_runs(it.kit) == []
+
+
+def test_a_run_with_other_approvers_is_refused(it):
+    run = Place(Person("eve", "other"), store=it.store, role="other").chain.run
+    KitCopy(it.kit, it.store, run, kits.signer("olga")).update()
+    with pytest.raises(KitRefused, match="approvers"):
+        take_over(it)
+
+
+def test_a_plan_cannot_be_started_again_on_another_machine(it):
+    it.copy.update()
+    with it.site.home("otto").open() as empty, pytest.raises(JournalError):
+        KitCopy(it.kit, empty, it.run, None).check()
+
+
+def test_a_cancelled_run_is_no_longer_open_once_it_is_copied(it):
+    it.copy.update()
+    it.place.chain.append(R.RUN_CANCELLED, {"reason": "no"})
+    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
+    assert open_runs(it.kit) == []
+
+
+def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(it, tmp_path):
+    (tmp_path / "drengine.yaml").write_text("{")
+    assert opened(it)[0].kit.id == it.kit.id
+    it.place = Place(role="other")
+    with pytest.raises(DrError) as refused:
+        opened(it)
+    assert "--approvers" in refused.value.hint
+
+
+def test_a_missing_secret_of_a_notification_is_only_noted(it):
+    address = {"webhook": "http://127.0.0.1:9/", "secret": "env:NOT_SET"}
+    it.site.sign_config(notify=(address,))
+    it.place = Place(role="other")
+    found, start = opened(it)
+    assert start.approvers.is_dir()
+    assert stored_addresses(it.store, it.place.chain.run) == [address]
+    assert "NOT_SET" in next(found.notes())
+
+
+def test_a_request_does_not_wait_for_a_hanging_kit(it, monkeypatch):
+    found, back = opened(it)[0], Event()
+    monkeypatch.setattr(with_kit, "_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr(found.kit.storage, "create", lambda *_: back.wait())
+    with found.copying(lambda: False, no_copy=False):
+        found.follow(None, SimpleNamespace(run=it.run, seq=0, type=R.INTENT))
+        asyncio.run(found.wait_until_copied(it.place.chain.state))
+        assert len([*found.notes()]) == 1
+        back.set()
+
+
+def retire(it, name, **how):
+    now_ms = it.kit.home.clock().now_ms()
+    it.site.change(lambda old: replace(old, people=remove(old.people, name, now_ms, **how)))
+    it.kit.chain = it.site.chain
+
+
+@pytest.mark.parametrize(("stolen", "doubts"), [(False, [1]), (True, [])])
+def test_a_copy_outlives_its_key_with_a_warning_unless_that_was_stolen(it, stolen, doubts):
+    KitCopy(it.kit, it.store, it.run, kits.signer("otto")).update()
+    retire(it, "otto", is_compromised=stolen)
+    assert [len([*retired_key_warnings(it.kit, head)]) for head in open_runs(it.kit)] == doubts
+    it.copy.update()
+    assert ([head.by for head in open_runs(it.kit)], it.kit.skipped) == (["olga"], {})
+
+
+def test_a_retired_key_neither_outranks_nor_stops_a_current_one(it):
+    it.copy.update()
+    take_over(it)
+    retire(it, "otto")
+    it.copy.update()
+    (head,) = open_runs(it.kit)
+    assert head.by == "olga"
+    assert "otto" in next(retired_key_warnings(it.kit, head))
+
+
+def test_whoever_resumes_a_run_has_started_it_also_under_an_edited_name(it):
+    save_identity(it.kit.home, Identity("nobody", "p256", "", kits.public_key("olga").public))
+    opened(it)
+    assert read_run(it.store, it.run).submitted_by == {"driver:olga", "driver:nobody"}
+
+
+def test_whoever_takes_a_run_over_has_started_it(it):
+    it.copy.update()
+    assert read_run(take_over(it), it.run).submitted_by == {"driver:otto"}
+
+
+def test_whoever_signs_the_copy_of_an_open_run_has_started_it(it):
+    it.store.put_document(it.run, "plan", it.place.world.plan.to_json())
+    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
+    assert read_run(it.store, it.run).submitted_by == {"driver:olga"}
+
+
+def test_a_plan_from_before_a_revocation_starts_with_a_note(it):
+    planned = replace(it.place.world.plan, summary={"kit": {"id": it.kit.id, "version": 1}})
+    it.site.change(lambda old: replace(old, people=remove(old.people, "otto", 1)))
+    access = replace(ACCESS, options=KitOptions(address=it.site.address))
+    run_kit = with_kit.RunKit(it.kit.home, it.store, planned, access, SILENT)
+    run_kit.open(it.stack, SignIn(), Start(), Outputs())
+    assert ["otto lost a key in version 2" in note for note in run_kit.notes()] == [True]
+
+
+def test_a_refused_plan_starts_after_the_people_have_changed(it):
+    world = it.place.world
+    env = replace(world, plan=replace(world.plan, created_at="2026-11-22T09:59:00.000Z"))
+
+    def start():
+        given = Start(kit_version=it.site.chain[-1])
+        create_or_reserve(it.kit.home, env, SignIn(), given, SILENT, may_create=True)
+
+    it.store.claim(it.run, reserved_targets(world.plan, world.load, world.registry.actions))
+    with pytest.raises(Locked):
+        start()
+    it.site.change(lambda old: kits.with_person(old, "ines", "commander"))
+    it.store.release_claims(it.run)
+    start()
+    assert [version.number for version in versions_of(it.store, env.plan.run_id)] == [2]

@@ -1,0 +1,363 @@
+"""`recover` carries on after a very long or a cancelled run, and reports bad evidence."""
+
+from dataclasses import replace
+from hashlib import sha256
+from unittest.mock import MagicMock, Mock
+
+import pytest
+from support.fake_reads import target
+
+from drengine.cli.recover.show import show_bundles
+from drengine.common.errors import GuardError, InputError
+from drengine.engine.core.commands import StopReason
+from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
+from drengine.estate.azure_resources import Consumer
+from drengine.estate.consumers.key_state import Cause, HasKey, KeyState
+from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE
+from drengine.estate.consumers.outage import InaccessibleDatabase
+from drengine.estate.recovery.follow_up import accepted_missing_ids
+from drengine.host.home import bundle_folder
+from drengine.host.reporter import SILENT
+from drengine.recover.incident import session as module
+from drengine.recover.incident.next_action import Health
+from drengine.recover.planner.find_options import RecoverRequest
+from drengine.recover.planner.options import AzureState
+from drengine.recover.planner.questions import check_values
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+
+
+@pytest.fixture
+def session(tmp_path):
+    home = MagicMock(folder=tmp_path)
+    home.clock().now_ms.return_value = 2 * 86_400_000
+    request = RecoverRequest("old", "", (), RunClass.INCIDENT, {})
+    started = module.RecoverySession(home, request, "old", Mock(), Mock(), Mock(), SILENT)
+    started.operator.has_stopped_for_return = False
+    return started
+
+
+def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=()):
+    """Continue a recovery that began two days ago; return the runbooks planned after it."""
+    runs = [KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "new", 1)]
+    view = Mock(
+        root_run="r-1", owner=None, has_workers=False, rolls_back=False, states={}, steps=[]
+    )
+    view.inbox, view.root = inbox, Mock(run="r-1", status=RunStatus.WAITING)
+    view.steps_of_open_runs = steps_of_open_runs
+
+    def drive(run):
+        runs[0] = replace(runs[0], is_over=True, is_abandoned=ends is not RunStatus.FINISHED)
+        view.root.status = ends if run == "r-1" else RunStatus.WAITING
+        return Mock(view=view)
+
+    monkeypatch.setattr(module, "known_runs", lambda *_: list(runs))
+    monkeypatch.setattr(module, "read_run", lambda *_: view)
+    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    session.operator.drive, session.operator.choose_plan.return_value = drive, None
+    session.carry_out()
+    return [call.args[1].runbook for call in plan.call_args_list]
+
+
+def test_a_recovery_that_took_two_days_is_followed_by_protection(session, monkeypatch):
+    assert continue_run(session, monkeypatch, RunStatus.FINISHED) == ["mhsm-protect-again"]
+
+
+def test_after_the_clean_up_of_a_cancelled_run_the_ways_are_offered(session, monkeypatch):
+    continue_run(session, monkeypatch, RunStatus.ROLLED_BACK, [Mock(kind="cancel", run="r-1")])
+    session.operator.choose_plan.assert_called_once_with(session.request, is_agreed=False)
+    session.operator.keeps_run.assert_not_called()
+
+
+def failed_step(*children):
+    by_name = {status.name: Mock(status=status) for status in children}
+    return Mock(run="r-1/own"), Mock(id="rebuild", status=StepStatus.FAILED, children=by_name)
+
+
+def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered(
+    session, monkeypatch
+):
+    monkeypatch.setattr(
+        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+    )
+    steps = [failed_step(RunStatus.ROLLED_BACK)]
+    continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
+    assert cancel.call_args.args[4].endswith("its step own/rebuild was rolled back")
+    session.operator.keeps_run.assert_not_called()
+    session.operator.choose_plan.assert_called_once_with(session.request, is_agreed=False)
+
+
+def test_a_run_whose_child_was_rolled_back_is_not_cancelled_without_a_yes(session, monkeypatch):
+    session.operator.agrees = lambda _, unattended: unattended
+    steps = [failed_step(RunStatus.ROLLED_BACK)]
+    with pytest.raises(GuardError) as refused:
+        continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
+    assert "drengine cancel r-1 --reason TEXT" in refused.value.hint
+
+
+@pytest.mark.parametrize(
+    ("children", "inbox"),
+    [
+        ([RunStatus.ROLLED_BACK], [Mock(kind="skip", run="r-1/own")]),
+        ([RunStatus.ROLLED_BACK, RunStatus.STOPPED], []),
+    ],
+    ids=["the step was skipped", "another child is open"],
+)
+def test_a_run_that_can_get_past_a_rolled_back_child_continues(
+    session, monkeypatch, children, inbox
+):
+    planned = continue_run(
+        session, monkeypatch, RunStatus.FINISHED, inbox, [failed_step(*children)]
+    )
+    assert planned == ["mhsm-protect-again"]
+
+
+@pytest.mark.parametrize(
+    ("choice", "cancelled", "drives"),
+    [
+        (module.MissingKeyChoice.LEAVE_OUT, ["r-1/groups/fog"], 2),
+        (module.MissingKeyChoice.CONTINUE, [], 2),
+        (module.MissingKeyChoice.CANCEL, ["r-1"], 1),
+        (None, [], 1),
+    ],
+)
+def test_a_run_that_stops_for_a_missing_key_does_what_the_operator_chooses(
+    session, monkeypatch, choice, cancelled, drives
+):
+    view = Mock(root_run="r-1", root=Mock(run="r-1", status=RunStatus.STOPPED))
+    session.operator.drive.side_effect = [
+        Mock(view=view, stopped=StopReason.REFUSED),
+        Mock(view=view, stopped=StopReason.INTERRUPTED),
+    ]
+    session.operator.choose_for_missing_keys.return_value = choice
+    cancel = Mock(return_value=Mock(remaining_changes=()))
+    ended = Mock(root=Mock(status=RunStatus.CANCELLED))
+    monkeypatch.setattr(module, "cancel_run", cancel)
+    monkeypatch.setattr(module, "read_run", lambda *_: ended)
+    monkeypatch.setattr(module, "known_runs", lambda *_: [])
+    monkeypatch.setattr(
+        module, "list_consumers_without_key", lambda _: [Mock(run="r-1/groups/fog")]
+    )
+    assert session._drive("r-1") is (choice is module.MissingKeyChoice.CANCEL)
+    assert [call.args[2] for call in cancel.call_args_list] == cancelled
+    assert session.operator.drive.call_count == drives
+
+
+def test_the_databases_of_an_instance_that_was_left_out_are_no_new_outage(session, monkeypatch):
+    view = Mock(root=Mock(steps={"databases": Mock(outputs={"without_key": ["/x/a"]})}))
+    monkeypatch.setattr(module, "read_run", lambda *_: view)
+    monkeypatch.setattr(module, "read_secondaries_left_down", lambda *_: (set(), 0))
+    session.runs = [RECOVERY]
+    down = [InaccessibleDatabase("a", "app"), InaccessibleDatabase("b", "app")]
+    assert session._databases_in_new_outage(RECOVERY, down) == ["b/app"]
+
+
+def test_evidence_that_fails_verification_is_not_called_unsealed(session, tmp_path, capsys):
+    session.request = replace(session.request, kit=Mock())
+    session.bundles = {"r-1": None, "r-2": None}
+    bundle_folder(tmp_path, "r-1").mkdir(parents=True)
+    show_bundles(session)
+    failed, unsealed = capsys.readouterr().out.splitlines()
+    assert "drengine verify" in failed
+    assert f"drengine evidence seal r-2 --out {bundle_folder(tmp_path, 'r-2')}" in unsealed
+
+
+RECOVERY = KnownRun("r-1", IncidentRunKind.RECOVERY, "rebuild", "old", "old", 1, is_over=True)
+FOLLOW_UP = KnownRun("r-2", IncidentRunKind.PROTECTION, "protect", "old", "old", 2, follows="r-1")
+ROLE = "azure-roles-558db0da"
+
+
+def leave_role_out(session, monkeypatch, follow_up):
+    """Run a script's `recover` with `accept_missing`; return the inputs of each new plan."""
+    session.request = replace(session.request, inputs={"accept_missing": f" {ROLE.upper()}"})
+    view = Mock(
+        steps=[],
+        steps_of_open_runs=[],
+        root_run="r-2",
+        owner=None,
+        has_workers=False,
+        rolls_back=False,
+        states={},
+        inbox=(),
+    )
+    monkeypatch.setattr(module, "known_runs", lambda *_: [RECOVERY, follow_up])
+    monkeypatch.setattr(module, "read_run", lambda *_: view)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    session.operator.agrees = lambda _, unattended: unattended
+    session.operator.keeps_run.side_effect = GuardError("a script isn't asked")
+    session.carry_out()
+    return [call.args[1].inputs for call in plan.call_args_list]
+
+
+@pytest.mark.parametrize(("is_imported", "sealed"), [(True, []), (False, ["r-1", "r-2"])])
+def test_after_no_to_another_try_only_the_runs_of_this_machine_are_sealed(
+    session, monkeypatch, is_imported, sealed
+):
+    runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
+    monkeypatch.setattr(module, "known_runs", lambda *_: runs)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
+    session.operator.agrees.return_value, session._has_imported = False, is_imported
+    session.carry_out()
+    assert list(session.bundles) == sealed
+
+
+def test_accept_missing_starts_another_follow_up_that_leaves_the_item_out(session, monkeypatch):
+    cancelled = replace(FOLLOW_UP, is_over=True, is_abandoned=True)
+    planned = leave_role_out(session, monkeypatch, cancelled)
+    assert planned == [{"recovery": "r-1", "accept_missing": [ROLE]}]
+
+
+def test_an_open_follow_up_that_would_restore_the_unwanted_item_is_not_continued(
+    session, monkeypatch
+):
+    with pytest.raises(GuardError):
+        leave_role_out(session, monkeypatch, FOLLOW_UP)
+    session.operator.drive.assert_not_called()
+
+
+def test_the_same_command_continues_the_follow_up_that_leaves_the_item_out(session, monkeypatch):
+    assert leave_role_out(session, monkeypatch, replace(FOLLOW_UP, accepted={ROLE})) == []
+    session.operator.drive.assert_called_once_with("r-2")
+
+
+def test_accept_missing_can_be_given_before_the_recovery_has_begun():
+    assert list(check_values({"accept_missing": ROLE}, 0)["accept_missing"]) == [ROLE]
+
+
+def test_what_the_last_follow_up_left_out_stays_out(session, monkeypatch):
+    cancelled = replace(FOLLOW_UP, is_over=True, is_abandoned=True, accepted={"locks-07be52d4"})
+    (inputs,) = leave_role_out(session, monkeypatch, cancelled)
+    assert inputs["accept_missing"] == [ROLE, "locks-07be52d4"]
+
+
+@pytest.mark.parametrize(
+    ("fact", "ids"), [("planned-changes", {ROLE}), ("accepted-missing", set())]
+)
+def test_an_item_is_wanted_again_only_if_leaving_it_out_was_rejected(fact, ids):
+    gate = Mock(error={"code": REJECTED}, gate=Mock(facts={fact: []}))
+    follow_up = Mock(first_record={"inputs": {"accept_missing": [ROLE]}}, steps={"gate": gate})
+    assert accepted_missing_ids(follow_up) == ids
+
+
+def test_a_mistyped_id_is_refused_before_anyone_is_asked_to_cancel_a_run(session, monkeypatch):
+    monkeypatch.setattr(
+        module.RecoverySession, "_plan_follow_up", Mock(side_effect=InputError("no item"))
+    )
+    with pytest.raises(InputError):
+        leave_role_out(session, monkeypatch, FOLLOW_UP)
+    session.operator.keeps_run.assert_not_called()
+
+
+@pytest.mark.parametrize(("agrees", "cancelled"), [(True, ["r-2"]), (False, [])])
+def test_a_follow_up_from_before_the_new_outage_is_replaced(
+    session, monkeypatch, agrees, cancelled
+):
+    triage = replace(RECOVERY, run="r-3", created_ms=2 * 86_400_000)
+    runs = [RECOVERY, replace(FOLLOW_UP, accepted={ROLE}), triage]
+    monkeypatch.setattr(module, "known_runs", lambda *_: runs)
+    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    monkeypatch.setattr(
+        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+    )
+    session.operator.agrees.return_value = agrees
+    session.carry_out()
+    assert [call.args[2] for call in cancel.call_args_list] == cancelled
+    assert plan.call_args.args[1].inputs == {"recovery": "r-3", "accept_missing": [ROLE]}
+
+
+@pytest.mark.parametrize(
+    ("cause", "never_back", "is_protected", "health"),
+    [
+        (Cause.NO_ROLE, {}, False, Health.NEW_OUTAGE),
+        (Cause.NO_ROLE, {"/disks": HasKey.NO}, False, Health.SERVES),
+        (Cause.NO_ROLE, {"/disks": HasKey.NO}, True, Health.NEW_OUTAGE),
+        (Cause.KEY_UNUSABLE, {"/disks": HasKey.UNKNOWN}, False, Health.NEW_OUTAGE),
+        (Cause.ON_LOST_HSM, {"/disks": HasKey.UNKNOWN}, False, Health.SERVES),
+        (Cause.NO_ROLE, None, False, Health.SERVES),
+        (Cause.UNREADABLE, {}, True, Health.SERVES),
+    ],
+)
+def test_a_consumer_that_had_its_key_and_is_known_to_lack_it_is_a_new_outage(
+    session, monkeypatch, cause, never_back, is_protected, health
+):
+    disks = Consumer("/Disks", DISK_SET, "disks", "g", "westeurope", "s", "")
+    azure = AzureState(
+        Mock(),
+        live=[target(name="old", activation_status="Active")],
+        key_states=[(disks, KeyState(cause, ""))],
+    )
+    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    monkeypatch.setattr(module, "read_left_without_key", lambda *_: never_back)
+    session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=is_protected)]
+    assert session._read_health(RECOVERY) is health
+
+
+@pytest.mark.parametrize(
+    ("cause", "count"), [(Cause.KEY_UNUSABLE, 1), (Cause.NO_ROLE, 1), (Cause.ON_LOST_HSM, 0)]
+)
+def test_a_consumer_that_was_switched_after_the_recovery_can_have_a_new_outage(
+    session, monkeypatch, cause, count
+):
+    disks = Consumer("/Disks", DISK_SET, "disks", "g", "westeurope", "s", "")
+    monkeypatch.setattr(module, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
+    rebuild = replace(RECOVERY, source="old", target="new")
+    session.runs = [rebuild, FOLLOW_UP]
+    assert len(session._consumers_in_new_outage(rebuild, [(disks, KeyState(cause, ""))])) == count
+
+
+def test_a_new_outage_names_each_instance_once(session, monkeypatch):
+    instances = [Consumer(f"/{name}", MANAGED_INSTANCE, name, "g", "", "s", "") for name in "ab"]
+    azure = AzureState(
+        Mock(),
+        live=[target(name=RECOVERY.target, activation_status="Active")],
+        inaccessible={RECOVERY.target: [InaccessibleDatabase("a", "app")]},
+        key_states=[(instance, KeyState(Cause.NO_ROLE, "")) for instance in instances],
+    )
+    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=True)]
+    session.reporter = Mock()
+    session._read_health(RECOVERY)
+    shown = [call.args[0] for call in session.reporter.warning.call_args_list]
+    assert [line.rpartition(": ")[2] for line in shown] == ["a/app.", "SQL managed instance b."]
+
+
+@pytest.mark.parametrize(("wanted", "warnings"), [("first", 1), (RECOVERY.target.upper(), 0)])
+def test_another_target_after_a_recovery_is_not_ignored_silently(
+    session, monkeypatch, wanted, warnings
+):
+    azure = AzureState(Mock(), live=[target(name=RECOVERY.target, activation_status="Active")])
+    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    session.request = replace(session.request, inputs={"target_hsm": wanted})
+    session.runs, session.reporter = [RECOVERY], Mock()
+    assert session._read_health(RECOVERY) is Health.SERVES
+    shown = [call.args[0] for call in session.reporter.warning.call_args_list]
+    assert ["plan mhsm-failback" in line for line in shown] == [True] * warnings
+
+
+@pytest.mark.parametrize(
+    ("given", "is_asked"),
+    [
+        ({}, False),
+        ({"sd_file": "unplugged.json", "backup": "first/"}, False),
+        ({"sd_file": "copy.json", "backup": "latest"}, False),
+        ({"sd_file": "other.json"}, True),
+        ({"backup": "second"}, True),
+    ],
+)
+def test_an_open_run_does_not_silently_ignore_another_domain_or_backup(
+    session, tmp_path, monkeypatch, given, is_asked
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "copy.json").write_text("{}")
+    (tmp_path / "other.json").write_text('{"version": 2}')
+    domain = {"path": str(tmp_path / "unplugged.json"), "sha256": sha256(b"{}").hexdigest()}
+    inputs = {"sd_file": domain, "backup": "first"}
+    run = replace(RECOVERY, created_ms=session.home.clock().now_ms(), inputs=inputs)
+    session.runs = [run]
+    session.request = replace(session.request, inputs=given)
+
+    session._ask_to_abandon(run, Mock(steps=[], steps_of_open_runs=()))
+
+    assert session.operator.keeps_run.called is is_asked

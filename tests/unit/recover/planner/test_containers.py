@@ -1,0 +1,41 @@
+"""Which container the next recovery reads, and which backups it knows without a listing."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+from drengine.common.ids import RunId
+from drengine.estate.backup_folders import folder_time_ms, secondary_url
+from drengine.estate.hsm.lineage import Lineage
+from drengine.recover.planner import find_documents
+from drengine.recover.planner.choose_backup import choose_backup
+from drengine.recover.planner.find_documents import RecoveryDocuments
+from drengine.runs.plans.choose_inventory import ChosenInventory
+
+FIRST, OTHER = (f"https://{name}.blob.core.windows.net/hsm" for name in ("first", "other"))
+POINT, OLD, NEW = (f"mhsm-new-202611{day}10120000" for day in (10, 11, 12))
+
+
+def test_the_next_loss_reads_the_container_that_took_the_closing_backup(monkeypatch):
+    monkeypatch.setattr(find_documents, "is_check", lambda _: False)
+    store: Any = SimpleNamespace(first_record=lambda _: {}, has_object=lambda _: False)
+    inputs = {"source_hsm": "old", "target_hsm": "new", "target_container_url": OTHER}
+    old, new = RecoveryDocuments("old"), RecoveryDocuments("new")
+    for one in (old, new):
+        one._add_run(store, RunId("r-1"), {**inputs, "container_url": secondary_url(FIRST)})
+    assert (old.container_url, new.container_url) == (FIRST, OTHER)
+
+
+def test_the_newest_recorded_backup_before_the_loss_is_chosen_and_no_restore_point():
+    ended = {folder: (folder_time_ms(folder) or 0) + 60_000 for folder in (POINT, OLD, NEW)}
+    found = RecoveryDocuments(
+        "new",
+        inventories=[ChosenInventory("i", ended[OLD], {}, {}, [OTHER], [OLD])],
+        backups_of_runs=[(OTHER, folder, ended[folder]) for folder in (POINT, NEW)],
+        lineage=Lineage(restore_points=frozenset([POINT])),
+    )
+    backups = found.recorded_backups(secondary_url(OTHER))
+    assert [one.folder for one in backups] == [NEW, OLD]
+    assert [choose_backup(backups, ended[NEW] + ms).backup for ms in (0, -1)] == backups
+    assert found.recorded_backups(FIRST) == []

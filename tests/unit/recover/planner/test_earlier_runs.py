@@ -1,0 +1,90 @@
+"""An HSM that was already recovered is not recovered again by accident."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+
+from drengine.common.errors import GuardError
+from drengine.common.ids import RunId
+from drengine.common.times import utc_ms
+from drengine.estate.azure_resources import HsmDeletion
+from drengine.recover.planner.fill_inputs import PlanProposal
+from drengine.recover.planner.find_documents import RecoveryDocuments
+from drengine.recover.planner.options import REBUILD, LostHsm, RecoveryOption
+from drengine.recover.planner.safeguards import earlier_recovery_warnings, refuse_second_rebuild
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+
+BEGAN = "2026-12-01T02:00:00Z"
+BEGAN_MS = utc_ms("2026-12-01T02:00:00.000Z")
+HOUR = 3_600_000
+LOST = LostHsm(
+    "prod", None, None, HsmDeletion("/subscriptions/s/resourceGroups/g/x/prod", BEGAN, "")
+)
+
+
+def after_recovery(hours=1, run_class="incident", new="target_hsm"):
+    began_ms = BEGAN_MS + hours * HOUR
+    known = KnownRun(
+        RunId("r-1"),
+        IncidentRunKind.UNPROVED,
+        "ours",
+        "prod",
+        "prod2",
+        began_ms,
+        is_over=True,
+        run_class=run_class,
+        inputs={new: "prod2"},
+    )
+    return RecoveryDocuments("prod", attempts=[known])
+
+
+@pytest.mark.parametrize("new", ["target_hsm", "standby_hsm"])
+@pytest.mark.parametrize(
+    ("hours", "run_class", "is_told"),
+    [(1, "incident", True), (-1, "incident", False), (1, "drill", False)],
+)
+def test_an_hsm_that_a_run_has_recovered_since_the_loss_is_not_recovered_unawares(
+    hours, run_class, is_told, new
+):
+    found = after_recovery(hours, run_class, new)
+    azure = SimpleNamespace(live=[SimpleNamespace(name="prod2")])
+    told = list(
+        earlier_recovery_warnings(azure, PlanProposal(LOST, {}, BEGAN), found, RunClass.INCIDENT)
+    )
+    assert [one.startswith("The run r-1 has recovered it already, as prod2") for one in told] == (
+        [True] if is_told else []
+    )
+
+
+def test_a_successor_that_is_lost_too_is_named_as_the_hsm_to_recover():
+    found = after_recovery()
+    azure = SimpleNamespace(live=[])
+    (told,) = earlier_recovery_warnings(
+        azure, PlanProposal(LOST, {}, BEGAN), found, RunClass.INCIDENT
+    )
+    assert "no other HSM is needed" not in told
+    assert told.endswith("drengine recover --hsm prod2")
+
+
+@pytest.mark.parametrize(
+    ("live", "given", "is_refused"),
+    [(["prod2"], {}, True), ([], {}, False), (["prod2"], {"target_hsm": "prod"}, False)],
+)
+def test_a_second_rebuild_is_planned_only_on_request_while_the_first_exists(
+    live, given, is_refused
+):
+    found = after_recovery()
+    seen = SimpleNamespace(live=[SimpleNamespace(name=name) for name in live])
+    asked = (
+        seen,
+        PlanProposal(LOST, given, BEGAN),
+        found,
+        RunClass.INCIDENT,
+        RecoveryOption(REBUILD, ""),
+    )
+    with pytest.raises(GuardError, match="prod2") if is_refused else nullcontext():
+        refuse_second_rebuild(*asked)

@@ -1,0 +1,198 @@
+"""`find_options` and `plan_request` return values, without a command line."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+from support.fake_reads import target
+
+from drengine.common.addresses import NamedHsm
+from drengine.common.errors import GuardError, InputError
+from drengine.common.times import instant_ms, utc_seconds
+from drengine.estate.azure_resources import Consumer, DeletedHsm
+from drengine.estate.consumers.key_state import (
+    Cause,
+    ConsumerReading,
+    HsmRoster,
+    KeyState,
+    decide_key_state,
+)
+from drengine.estate.consumers.kinds import DISK_SET, SQL_SERVER
+from drengine.estate.consumers.outage import InaccessibleDatabase, Outage
+from drengine.estate.hsm.lineage import Since, succession
+from drengine.estate.hsm.standby import Standby
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.recover.planner.find_options import RecoverRequest, find_options
+from drengine.recover.planner.options import REBUILD, TAKE_OVER, UNDELETE, AzureState
+from drengine.recover.planner.plan_request import plan_request
+from drengine.recover.planner.reader import AzureReader
+from drengine.runbook.types.plan import CloudIdentity
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.plans.make_plan import PlanRequest
+
+DELETED_AT = "2025-12-01T02:00:00Z"
+ID = "/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/managedHSMs/prod"
+NOTHING = AzureState(CloudIdentity("AzureCloud", "t", "s", "p"))
+DELETED = replace(
+    NOTHING, deleted=[DeletedHsm("prod", "westeurope", DELETED_AT, "2026-03-01", True, ID)]
+)
+
+
+class Answers:
+    """A user who names one HSM, and to whom no file can be reported."""
+
+    can_ask = True
+
+    def __init__(self, hsm=""):
+        self.hsm = hsm
+
+    def which_hsm(self, _candidates):
+        return self.hsm
+
+    def report_unusable(self, _files):
+        return False
+
+
+@pytest.fixture
+def find(tmp_path, monkeypatch):
+    def find(azure, request, hsm=""):
+        monkeypatch.setattr(AzureReader, "read", lambda *_: azure)
+        return find_options(Home(tmp_path / "home"), request, SignIn(), Answers(hsm))
+
+    return find
+
+
+def test_a_deleted_hsm_leads_to_the_request_that_undeletes_it(find, tmp_path, capsys):
+    (tmp_path / "cut.json").write_text('{"canaries": [], "keys"')
+    request = RecoverRequest(files=[tmp_path], inputs={"location": "northeurope"})
+    situation = find(DELETED, request, hsm="prod")
+    assert situation.chosen.runbook == UNDELETE
+    possible = {one.option.runbook: not one.option.why_not for one in situation.outcomes}
+    assert possible == {UNDELETE: True, REBUILD: False}
+
+    recovery = plan_request(Home(tmp_path / "home"), situation, SignIn(), Answers())
+    inputs = {"hsm": "prod", "incident_at": DELETED_AT}  # the location is an input of a rebuild
+    assert recovery.request.loss.deleted_at == DELETED_AT
+    assert replace(recovery.request, ways=(), loss=None) == PlanRequest(
+        UNDELETE, RunClass.INCIDENT, inputs
+    )
+    assert recovery.warnings == [f"Not usable: {tmp_path / 'cut.json'}: it was cut off"]
+    assert situation.proposal.found_inputs == {"incident_at": DELETED_AT}, (
+        "the situation is unchanged"
+    )
+    assert capsys.readouterr() == ("", "")
+
+
+def test_a_rebuild_names_the_standby_of_a_predecessor(find, tmp_path, monkeypatch):
+    spare = target(name="spare", tags=Standby("first", DELETED_AT, "ready").tags)
+    situation = find(replace(DELETED, live=[spare]), RecoverRequest("prod"))
+    situation.documents.lineage = succession("prod", "first", 1, next(iter(Since)))
+    rebuild = replace(situation.chosen, runbook=REBUILD)
+    outcomes = [replace(situation.expected, option=rebuild)]
+    situation = replace(situation, chosen=rebuild, outcomes=outcomes)
+    for name in ("fill_rebuild", "require_inputs", "follow_network_policy"):
+        monkeypatch.setattr(f"drengine.recover.planner.plan_request.{name}", lambda *_, **__: None)
+    (warning,) = plan_request(Home(tmp_path / "home"), situation, SignIn(), Answers()).warnings
+    assert warning.startswith("spare ")
+
+
+@pytest.mark.parametrize(
+    ("cause", "said", "has_remedy"),
+    [
+        (Cause.NO_ROLE, "1 consumer lacks its key", True),
+        (Cause.ROLE_NOT_PROVED, "1 consumer may lack its key", True),
+        (Cause.UNREADABLE, "Not checked: disks: why", False),
+    ],
+)
+def test_a_standby_does_not_hide_a_consumer_that_may_lack_its_key(find, cause, said, has_remedy):
+    key = "https://prod.managedhsm.azure.net/keys/wrap/1"
+    disks = Consumer("/disks", DISK_SET, "disks", "g", "westeurope", "s", key)
+    states = [(replace(disks, principals=("identity",)), KeyState(cause, "why", key))]
+    spare = target(name="spare", tags=Standby("prod", DELETED_AT, "ready").tags)
+    azure = replace(
+        NOTHING, live=[target(name="prod", activation_status="Active"), spare], key_states=states
+    )
+    with pytest.raises(GuardError) as refused:
+        find(azure, RecoverRequest("prod"))
+    assert said in refused.value.message
+    before_takeover = refused.value.hint.partition(TAKE_OVER)[0]
+    assert ("az keyvault role assignment create" in before_takeover) is has_remedy
+
+
+@pytest.mark.parametrize(("unproved", "is_named"), [("it may be in a group", True), ("", False)])
+def test_online_databases_dont_show_that_a_role_is_still_there(find, unproved, is_named):
+    key = "https://prod.managedhsm.azure.net/keys/wrap/1"
+    server = Consumer("/shop", SQL_SERVER, "shop", "g", "westeurope", "s", key)
+    reading = ConsumerReading(key, inaccessible=(), unproved=unproved)
+    state = decide_key_state(reading, HsmRoster(NamedHsm("prod", "managedhsm.azure.net"), ()))
+    azure = replace(
+        NOTHING,
+        live=[target(name="prod", activation_status="Active")],
+        key_states=[(server, state)],
+    )
+    with pytest.raises(GuardError) as refused:
+        find(azure, RecoverRequest("prod"))
+    assert ("shop" in refused.value.message) is is_named
+
+
+@pytest.mark.parametrize(
+    ("azure", "asked", "error", "hint"),
+    [
+        (DELETED, RecoverRequest(), InputError, "drengine recover --hsm prod"),
+        (DELETED, RecoverRequest("prod", TAKE_OVER), InputError, f"Possible: {UNDELETE}"),
+        (
+            replace(NOTHING, why_unknown="403"),
+            RecoverRequest("prod"),
+            GuardError,
+            f"--way {REBUILD}",
+        ),
+    ],
+    ids=["no HSM is named", "the way is not possible", "it may still be undeleted"],
+)
+def test_a_refusal_says_how_to_continue(find, azure, asked, error, hint):
+    with pytest.raises(error) as refused:
+        find(azure, asked)
+    assert refused.value.hint.endswith(hint)
+
+
+@pytest.mark.parametrize(
+    ("lost_at", "is_complete", "now", "heals"),
+    [
+        ((), True, "02:50", "no"),
+        (("02:50",), True, "02:50", "perhaps"),
+        (("02:50", ""), True, "02:50", "no"),
+        (("02:50",), False, "02:50", "no"),
+        ((), True, "02:00", "yes"),
+        (("01:10",), True, "02:00", "no"),
+    ],
+    ids=["no entry", "logged", "partly logged", "partly listed", "at once", "before the incident"],
+)
+def test_the_options_count_the_deadline_as_the_run_does(
+    find, monkeypatch, lost_at, is_complete, now, heals
+):
+    now_ms = instant_ms(f"2025-12-01T{now}:00Z")
+    monkeypatch.setattr(Home, "clock", lambda _: Mock(now_ms=lambda: now_ms))
+    times = [at and f"2025-12-01T{at}:00Z" for at in lost_at]
+    outage = Outage([InaccessibleDatabase("mi", "db", lost_at=at) for at in times], is_complete)
+    situation = find(replace(DELETED, outages={"prod": outage}), RecoverRequest("prod"))
+    assert (situation.expected.heals, situation.proposal.began) == (heals, DELETED_AT)
+
+
+@pytest.mark.parametrize(("now", "heals"), [("02:01", "perhaps"), ("03:30", "no")])
+def test_no_option_is_certain_to_be_in_time_if_the_time_of_the_loss_is_assumed(
+    find, monkeypatch, now, heals
+):
+    now_ms = instant_ms(f"2025-12-01T{now}:00Z")
+    monkeypatch.setattr(Home, "clock", lambda _: Mock(now_ms=lambda: now_ms))
+    situation = find(DELETED, RecoverRequest("prod", inputs={"incident_at": "now"}))
+    assert situation.expected.heals == heals
+
+
+def test_a_start_after_the_deletion_is_only_the_latest_possible_one(find):
+    late = utc_seconds(instant_ms(DELETED_AT) + 1000)
+    proposal = find(DELETED, RecoverRequest("prod", inputs={"incident_at": late})).proposal
+    assert (proposal.began, proposal.began_by_ms) == (late, instant_ms(DELETED_AT))
+    assert proposal.may_have_begun_earlier

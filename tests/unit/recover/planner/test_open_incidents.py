@@ -1,0 +1,130 @@
+"""`recover` names what earlier runs have left open, although Azure doesn't show it."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+from types import SimpleNamespace
+
+import pytest
+from support.kits import Site, signer
+
+from drengine.common.errors import GuardError
+from drengine.evidence.report.readiness import PROTECTION, Todo
+from drengine.kit.results import OUTCOMES, RunOutcome
+from drengine.recover.planner import open_incidents
+from drengine.recover.planner.cases import Case, Offer
+from drengine.recover.planner.fill_inputs import PlanProposal
+from drengine.recover.planner.find_documents import Domain, RecoveryDocuments
+from drengine.recover.planner.key_coverage import KeyCoverage, KeyInUse
+from drengine.recover.planner.options import REBUILD, LostHsm, RecoveryOption
+from drengine.recover.planner.safeguards import unfinished_run_warnings
+from drengine.recover.planner.stranded_consumers import Stranded
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+
+CANCELLED = KnownRun(
+    *("r-1", IncidentRunKind.RECOVERY, REBUILD, "old", "new", 1),
+    is_over=True,
+    is_abandoned=True,
+    is_cancelled=True,
+)
+SWITCHED = replace(CANCELLED, has_restored=True, has_switched=True)
+NEW = SimpleNamespace(name="new", resource_group="rg", tags={"drengine-run": "r-1"})
+WITHOUT_BACKUP = KeyInUse("SQL managed instance mi-b", "tde", "2", is_protector=True)
+OPTION = RecoveryOption(REBUILD, "", coverage=KeyCoverage(missing=(WITHOUT_BACKUP,)))
+
+
+def loss_after(run, live=(NEW,), **inputs):
+    return SimpleNamespace(
+        azure=SimpleNamespace(live=live, users=None, where=SimpleNamespace(hsm_suffix="")),
+        proposal=PlanProposal(LostHsm("old", None, None, None), inputs),
+        documents=RecoveryDocuments("old", attempts=[run]),
+        run_class=RunClass.INCIDENT,
+    )
+
+
+@pytest.mark.parametrize(("left", "advised"), [(["mi-b"], []), (["mi-b", "mi-c"], ["mi-c"])])
+def test_after_a_cancelled_switch_only_a_switch_that_can_help_is_advised(
+    monkeypatch, left, advised
+):
+    instances = [SimpleNamespace(name=name) for name in left]
+    monkeypatch.setattr(Stranded, "of", lambda *_: Stranded("old", instances))
+    with pytest.raises(GuardError, match="switched consumers from old to new") as refused:
+        open_incidents.refuse_rebuild_after_switch(loss_after(SWITCHED), None, OPTION)
+    *switches, without_backup, anyway = refused.value.hint.splitlines()
+    assert [line.partition(":")[0] for line in switches] == advised
+    assert without_backup.endswith("SQL managed instance mi-b (key tde/2)")
+    assert anyway.endswith(f"--way {REBUILD}")
+
+
+def is_rebuild_refused(loss):
+    try:
+        open_incidents.refuse_rebuild_after_switch(loss, None, OPTION)
+    except GuardError:
+        return True
+    return False
+
+
+@pytest.mark.parametrize(
+    ("loss", "is_refused"),
+    [
+        pytest.param(loss_after(SWITCHED), True, id="consumers were switched"),
+        pytest.param(loss_after(CANCELLED), False, id="nothing was switched"),
+        pytest.param(loss_after(SWITCHED, live=()), False, id="that HSM is gone"),
+        pytest.param(loss_after(SWITCHED, target_hsm="x"), False, id="the user names another"),
+    ],
+)
+def test_a_rebuild_is_refused_only_if_it_would_divide_the_consumers_unasked(
+    monkeypatch, loss, is_refused
+):
+    monkeypatch.setattr(Stranded, "of", lambda *_: Stranded("old", []))
+    assert is_rebuild_refused(loss) is is_refused
+
+
+@pytest.mark.parametrize(
+    ("run", "is_advised"),
+    [
+        (CANCELLED, True),
+        (SWITCHED, False),
+        (replace(CANCELLED, inputs={"adopt_candidate": "id"}), False),
+    ],
+)
+def test_adopting_an_hsm_is_advised_only_before_its_restore(run, is_advised):
+    loss = loss_after(run)
+    warnings = unfinished_run_warnings(
+        loss.azure, loss.proposal, loss.documents, OPTION, RunClass.INCIDENT
+    )
+    assert any("adopt=r-1" in warning for warning in warnings) is is_advised
+
+
+@pytest.mark.parametrize(
+    ("planned", "has_uploaded", "is_advised"),
+    [("right", True, True), ("wrong", False, True), ("wrong", True, False)],
+)
+def test_an_hsm_that_got_another_security_domain_is_not_advised(planned, has_uploaded, is_advised):
+    inputs = {"sd_file": {"sha256": planned}}
+    loss = loss_after(replace(CANCELLED, inputs=inputs, has_uploaded=has_uploaded))
+    loss.documents.domains = [Domain(f"/{name}.json", name, 2, ()) for name in ("right", "wrong")]
+    loss.proposal.add("sd_file", "/right.json", "typed")
+    warnings = unfinished_run_warnings(
+        loss.azure, loss.proposal, loss.documents, OPTION, RunClass.INCIDENT
+    )
+    assert any("adopt=r-1" in warning for warning in warnings) is is_advised
+
+
+@pytest.mark.parametrize(
+    ("missing", "problem"),
+    [
+        ((), "It responds"),
+        ((Todo(PROTECTION, "", ""),), "new isn't protected since the recovery r-1. It responds"),
+    ],
+)
+def test_a_working_hsm_that_was_never_protected_again_is_reported(tmp_path, missing, problem):
+    outcome = RunOutcome("r-1", ("old", "new"), unprotected=missing, recovery="r-1")
+    offer = Offer(Case.NO_KNOWN_OUTAGE, problem="It responds")
+    with Site(tmp_path).open() as kit:
+        kit.put_record(OUTCOMES, asdict(outcome), signer("olga"))
+        kit.flush()
+        offer = open_incidents.with_open_incidents(offer, kit.home, kit, "new")
+    assert offer.problem == problem
+    assert any(line.endswith("drengine recover --start") for line in offer.advice) is bool(missing)

@@ -1,0 +1,42 @@
+"""The runbook that docs/runbooks.md builds is valid after each of its parts."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from drengine.actions.registry import CATALOGUE
+from drengine.host.runbooks.library import Library
+from drengine.runbook.loading.loader import load_runbook
+
+PAGE = (Path(__file__).parents[3] / "docs" / "runbooks.md").read_text(encoding="utf-8")
+EXTENSION, *PARTS = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
+KEYS = re.findall(r"^\| `(\w+: .+?)` \|", PAGE.partition("## More keys")[2], re.MULTILINE)
+
+
+@pytest.mark.parametrize("count", range(1, len(PARTS) + 1))
+def test_the_runbook_is_valid_after_each_part(count):
+    runbook = load_runbook("\n".join(PARTS[:count]).encode(), "hsm-replica.yaml", CATALOGUE)
+    assert runbook.name == "hsm-replica"
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_a_step_may_have_each_further_key(key):
+    document = yaml.safe_load("\n".join(PARTS))
+    document["steps"][-1] |= yaml.safe_load(key)
+    runbook = load_runbook(json.dumps(document).encode(), "hsm-replica.yaml", CATALOGUE)
+    assert runbook.steps[-1].id == document["steps"][-1]["id"]
+
+
+def test_the_extension_adds_three_steps_in_under_forty_lines():
+    runbook = load_runbook(EXTENSION, "ours.yaml", CATALOGUE, Library(CATALOGUE).load_shipped)
+    assert runbook.added == ("our-ticket", "our-dns", "our-smoke-test")
+    assert EXTENSION.count("\n") < 40
+
+
+def test_the_page_has_examples():
+    assert (len(PARTS), len(KEYS)) == (6, 7)

@@ -1,0 +1,25 @@
+"""A run that waits at a gate for two signed approvals, in a home of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.gated_run import Person, Place
+
+from drengine.host.home import Home
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Home:
+    return Home(tmp_path / "home", user="olga")
+
+
+@pytest.fixture
+def place(home: Home) -> Iterator[Place]:
+    people = (Person(name, "security-officer") for name in ("ada", "bruno"))
+    with home.open() as store:
+        found = Place(*people, store=store, now=home.clock().now_ms())
+        store.put_document(found.chain.run, "approvers", found.register.to_json())
+        yield found

@@ -1,0 +1,38 @@
+"""`status` gives one remedy for an estate that isn't protected."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from support.told_estate import LOCK, Estate
+
+from drengine.cli.main import run
+from drengine.engine.journal.sqlite import SqliteStore
+from drengine.runs.status.view import read_run
+from drengine.runs.status.wait_lines import operator_commands
+
+
+@pytest.fixture
+def estate(tell, tmp_path):
+    with SqliteStore(tmp_path / "home") as store:
+        yield Estate(tell, store, "incident")
+
+
+def test_with_a_kit_the_next_command_is_recover(estate):
+    view = read_run(estate.store, estate.follow_up(estate.recover(), LOCK).run)
+    assert operator_commands(view)[0].text.startswith("drengine plan mhsm-protect-again")
+    view.states[view.root_run] = replace(view.root, copies_to="kit:/mnt/kit")
+    assert operator_commands(view)[0].text == "drengine recover"
+
+
+def test_the_incident_below_a_run_adds_no_second_remedy(estate, monkeypatch, capsys):
+    monkeypatch.delenv("DRENGINE_LAB", raising=False)
+    monkeypatch.setenv("DRENGINE_HOME", str(estate.store.home))
+    estate.recover()
+    run(["status"])
+    shown = capsys.readouterr().out
+    assert "Incident " in shown
+    assert (shown.count("plan mhsm-protect-again"), shown.count("drengine recover")) == (1, 0)
+    run(["status", "--all"])
+    assert capsys.readouterr().out.count("drengine recover") == 1
