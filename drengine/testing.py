@@ -33,9 +33,9 @@ from drengine.driver.create_run import create_run
 from drengine.driver.environment import Environment
 from drengine.driver.loop import drive
 from drengine.engine.journal.sqlite import SqliteStore
+from drengine.engine.state.operations import Exchange
 from drengine.engine.state.records import Signal
 from drengine.engine.state.run import RunState, StepState, StepStatus, UndoStatus
-from drengine.estate.azure_resources import Exchange
 from drengine.runbook.loading.loader import load_runbook
 from drengine.runbook.types.catalogue import Catalogue, Repeat
 from drengine.runbook.types.findings import ok

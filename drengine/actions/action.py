@@ -45,8 +45,8 @@ from drengine.common.ids import RunId
 from drengine.common.secret import Secret
 from drengine.common.shell import command
 from drengine.common.traits import Trait
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.engine.state.run import RunState, StepState
-from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
 from drengine.estate.hsm.lineage import Lineage
 from drengine.runbook.types.catalogue import NO_NEEDS, ActionSpec, Needs, Parameter
 from drengine.runbook.types.findings import Findings

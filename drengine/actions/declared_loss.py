@@ -17,8 +17,8 @@ from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.replacement import read_source_replacement
 from drengine.actions.shapes.declared_loss import DeclaredLoss
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
-from drengine.common.ids import region_key
 from drengine.common.times import is_same_time
 from drengine.estate.inventory import Inventory
 from drengine.estate.session_knowledge import RecordedHsm

@@ -48,9 +48,9 @@ from drengine.actions.shapes.hsm_facts import (
 )
 from drengine.actions.shapes.restore_facts import FolderListing, TargetKeyNames
 from drengine.ceremony.documents.domain import inspect_restore_blob
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError, GuardError, InputError
 from drengine.common.gather import each, gather
-from drengine.common.ids import region_key
 from drengine.estate.azure_resources import DeletedHsm, HsmResource, find_named
 from drengine.estate.complete_inventory import summarize_kept
 from drengine.estate.differences.replacement import ReplacementHsm

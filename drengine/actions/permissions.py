@@ -27,10 +27,11 @@ from drengine.actions.shapes.consumers import SwitchedConsumer
 from drengine.actions.sql import protectors
 from drengine.actions.sql.fail_over import FAIL_OVER
 from drengine.actions.sql.switch_checks import switched_groups
+from drengine.common.azure_ids import group_id, group_of, part_of_id
 from drengine.common.errors import AzureError, DrError, NotAuthorized
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_id, group_of, part_of_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_permissions import (
     DENY_ASSIGNMENT,
     EVERYONE,
@@ -43,7 +44,7 @@ from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.estate.hsm.roles import BUILT_IN, roles_for
 from drengine.runbook.types.catalogue import ActionSpec, Needs
-from drengine.runbook.types.findings import Finding, Refusal, Severity, format_names, warn
+from drengine.runbook.types.findings import Finding, Refusal, Severity, warn
 
 ActionsByScope = dict[str, tuple[str, ...]]
 """Scope (a resource id) -> the actions that the run needs there."""

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from drengine.azure.arm import ArmDocuments
-from drengine.common.ids import group_id, part_of_id
+from drengine.common.azure_ids import group_id, part_of_id
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import KeyLoss
 

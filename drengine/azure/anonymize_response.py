@@ -18,7 +18,7 @@ from urllib.parse import SplitResult, parse_qsl, unquote, urlsplit
 from xml.etree import ElementTree as ET
 
 from drengine.azure.response_words import MEMBERS, VALUES, WORDS
-from drengine.common.ids import GUID
+from drengine.common.azure_ids import GUID
 
 TEXT: Final = "<text>"
 NUMBER: Final = "<number>"

@@ -14,8 +14,8 @@ from azure.core.rest import HttpRequest
 from drengine.azure.operations import RequestSender
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.responses import ServiceResponse
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import region_key
 
 T = TypeVar("T")
 

@@ -28,11 +28,12 @@ from drengine.azure.sql import (
 )
 from drengine.azure.tenant import Tenant
 from drengine.common.addresses import is_on_host
+from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, Throttled
 from drengine.common.gather import Listing, each, gather
-from drengine.common.ids import part_of_id, region_key
-from drengine.estate.azure_resources import Consumer, Database, InstanceKey, Operation, Protector
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import Consumer, Database, InstanceKey, Protector
 from drengine.estate.consumers.key_users import (
     GRAPH,
     KeyUsers,

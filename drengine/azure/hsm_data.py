@@ -31,12 +31,10 @@ from drengine.common.gather import each
 from drengine.common.secret import Secret
 from drengine.common.text import decode_text
 from drengine.common.times import utc_seconds
+from drengine.engine.state.operations import Operation, OperationKind, OperationStatus
 from drengine.estate.azure_resources import (
     LARGEST_AES_BITS,
     KeyVersion,
-    Operation,
-    OperationKind,
-    OperationStatus,
     RoleAssignment,
     StorageTarget,
     TransferKey,

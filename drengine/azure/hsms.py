@@ -18,10 +18,11 @@ from drengine.azure.pipeline import conflicts_as_transient
 from drengine.azure.ports import HsmData
 from drengine.azure.responses import normalize_word
 from drengine.azure.tenant import ALL_SUBSCRIPTIONS, Tenant
+from drengine.common.azure_ids import group_id, group_of, is_same_id, part_of_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized, UnknownOutcome
 from drengine.common.gather import Listing, each, gather
-from drengine.common.ids import group_id, group_of, is_same_id, part_of_id, region_key
+from drengine.engine.state.operations import Operation
 from drengine.estate.azure_resources import (
     DeletedHsm,
     HsmResource,
@@ -29,7 +30,6 @@ from drengine.estate.azure_resources import (
     HsmTrace,
     NameCheck,
     NewHsm,
-    Operation,
     find_named,
 )
 from drengine.estate.consumers.key_users import gap_text

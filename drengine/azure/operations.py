@@ -25,7 +25,7 @@ from drengine.azure.responses import (
     safe_url,
 )
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,

@@ -50,7 +50,7 @@ from drengine.common.errors import (
     Throttled,
     UnknownOutcome,
 )
-from drengine.estate.azure_resources import is_by_firewall, is_by_policy
+from drengine.estate.azure_error_codes import is_by_firewall, is_by_policy
 
 T = TypeVar("T")
 

@@ -18,6 +18,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 from drengine.common.canonical_json import JsonObject
 from drengine.common.gather import Listing
 from drengine.common.secret import Secret
+from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.estate.azure_permissions import Restriction
 from drengine.estate.azure_resources import (
     BlobItem,
@@ -38,8 +39,6 @@ from drengine.estate.azure_resources import (
     ManagedIdentity,
     NameCheck,
     NewHsm,
-    Operation,
-    OperationStatus,
     Permission,
     Protector,
     ResourceGroup,

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 
 FIRST_SECONDS: Final = 10.0
 """How long a read waits while nothing suggests that its place is down."""

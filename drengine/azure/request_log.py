@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from drengine.azure.endpoints import host_of
-from drengine.estate.azure_resources import Exchange
+from drengine.engine.state.operations import Exchange
 
 _OK: Final = 200
 _REDIRECTS: Final = 300

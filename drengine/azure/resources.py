@@ -20,7 +20,7 @@ from drengine.azure.shared_read import SharedRead
 from drengine.azure.tenant import Tenant
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
-from drengine.estate.azure_resources import Operation
+from drengine.engine.state.operations import Operation
 
 _VERSIONS: Final = {
     "microsoft.sql/locations": "2025-01-01",

@@ -23,10 +23,11 @@ from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.ports import Operations
 from drengine.azure.responses import ServiceResponse, normalize_word
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
 from drengine.common.gather import WITHOUT_RESOURCES, gather
-from drengine.common.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
@@ -34,9 +35,6 @@ from drengine.estate.azure_resources import (
     InstanceKey,
     KeptBackup,
     KeyLoss,
-    Operation,
-    OperationState,
-    OperationStatus,
     Protector,
     group_policy,
 )

@@ -16,9 +16,9 @@ from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
 from drengine.azure.tenant import Tenant, parse_permission
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import Listing, read_subscriptions
-from drengine.common.ids import group_id, is_same_id, part_of_id, region_key
 from drengine.estate.azure_permissions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
 from drengine.estate.azure_resources import (
     HsmDeletion,

@@ -49,7 +49,7 @@ from drengine.common import failpoints
 from drengine.common.addresses import is_loopback
 from drengine.common.clock import ACTIVITY
 from drengine.common.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
-from drengine.estate.azure_resources import Exchange
+from drengine.engine.state.operations import Exchange
 
 LAB_HEADER: Final = "x-drengine-lab"
 MAX_BODY_BYTES: Final = 16 * 1024 * 1024

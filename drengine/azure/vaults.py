@@ -18,9 +18,9 @@ from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsm_client import HsmClient, expiry_body, parse_key_version
 from drengine.azure.hsms import approved_endpoints
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
-from drengine.common.ids import region_key
 from drengine.estate.azure_resources import KeyVersion, Vault
 
 _KEYS_API: Final = "api-version=7.4"

@@ -22,7 +22,7 @@ from drengine.common.error_codes import GENERAL_CODES
 from drengine.common.errors import DrError
 from drengine.common.shell import command
 from drengine.common.system import IS_WINDOWS
-from drengine.evidence.text import INVISIBLE, visible
+from drengine.common.text import INVISIBLE, visible
 from drengine.runbook.types.findings import BRIEF
 from drengine.runs.status.command_prefix import add_prefix, prefixed_json
 

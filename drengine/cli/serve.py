@@ -20,7 +20,7 @@ from drengine.cli.terminal import Terminal
 from drengine.common.errors import InputError
 from drengine.common.installation import install_command
 from drengine.common.shell import command
-from drengine.evidence.text import visible
+from drengine.common.text import visible
 from drengine.host.home import Home
 from drengine.web.sign_in import SignIns
 

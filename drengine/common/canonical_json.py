@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any, NoReturn, TypeAlias
 
 import msgspec
@@ -199,3 +200,11 @@ def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_refuse_duplicate_keys, parse_float=no_float, parse_constant=no_float
 )
+
+
+class Fact:
+    """Mixin: a frozen dataclass that can be written into the journal."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fact as plain JSON."""
+        return asdict(self)  # type: ignore[call-overload, no-any-return]

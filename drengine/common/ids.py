@@ -1,68 +1,15 @@
-"""Define identifiers, and build or parse the ids of runs and Azure resources."""
+"""Build and parse drengine's own ids: those of runs, steps, commands and manual tasks."""
 
 from __future__ import annotations
 
 import re
-from itertools import pairwise
 from typing import NewType
+
+from drengine.common.canonical_json import sha256_hex
 
 RunId = NewType("RunId", str)
 """`r-` and 12 hex digits of the plan's digest; a child adds `/<item>`."""
-
-GUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE)
 STEP_ID = re.compile(r"[a-z][a-z0-9-]{0,62}")
-HSM_NAME = re.compile(r"(?=.{3,24}\Z)[A-Za-z](?:-?[A-Za-z0-9])+")
-"""3 to 24 letters, digits and single hyphens; starts with a letter, doesn't end with a hyphen."""
-
-LAB_HSM_NAME = re.compile(r"[A-Za-z][A-Za-z0-9-]{1,22}[A-Za-z0-9]")
-"""The lab also accepts names with two hyphens in a row, which cannot exist in Azure."""
-
-
-def is_same_id(first: str, second: str) -> bool:
-    """Whether two Azure ids are equal, ignoring case: GUIDs come in either case."""
-    return first.lower() == second.lower()
-
-
-def name_for_hsm(name: str, old_hsm: str, new_hsm: str, *, longest: int) -> str:
-    """Return a resource's name with the new HSM's name in place of the old one's.
-
-    Terraform and Bicep modules derive names in this way, and replace a resource that has another
-    name. The name is unchanged if it doesn't contain the old HSM's name, or would get too long.
-    """
-    if not old_hsm or old_hsm.lower() == new_hsm.lower():
-        return name
-    renamed = re.sub(re.escape(old_hsm), lambda _: new_hsm, name, count=1, flags=re.IGNORECASE)
-    return renamed if len(renamed) <= longest else name
-
-
-def part_of_id(resource_id: str, kind: str) -> str:
-    """Return the segment after `kind` in a resource id; empty if there is none."""
-    parts = resource_id.strip("/").split("/")
-    for segment, following in pairwise(parts):
-        if segment.lower() == kind.lower():
-            return following
-    return ""
-
-
-def group_id(subscription: str, group: str) -> str:
-    """Return the id of a resource group.
-
-    Parameters:
-        group: a name in `subscription`, or the full id of a group in another subscription.
-    """
-    if group.startswith("/"):
-        return group.rstrip("/")
-    return f"/subscriptions/{subscription}/resourceGroups/{group}"
-
-
-def group_of(resource_id: str) -> str:
-    """Return the id of the resource group that a resource is in."""
-    return "/".join(resource_id.split("/")[:5])
-
-
-def region_key(name: str) -> str:
-    """Return a region the way request paths name it: `West Europe` is `westeurope`."""
-    return "".join(name.split()).lower()
 
 
 def run_id_of(plan_digest: str) -> RunId:
@@ -97,3 +44,15 @@ def run_of_file(name: str) -> RunId:
 def command_name(run: str, step: str) -> str:
     """Return the name by which a later process finds the running command of a step."""
     return f"{run} {step}"
+
+
+def task_id(name: str, *subjects: object) -> str:
+    """Return the id of a manual task. A closure applies to every task of an incident with that id.
+
+    Parameters:
+        name: what kind of work it is, such as `start-instance`. Never change a released name.
+        subjects: the values that make it a different task, such as a resource id. A task about a
+            failure names its run, so that the next failure is a new task.
+    """
+    identity = "\n".join(str(subject).lower() for subject in subjects)
+    return f"{name}-{sha256_hex(identity.encode())[:12]}"

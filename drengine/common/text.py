@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from typing import Final
 
 BYTE_ORDER_MARK: Final = "\ufeff"
@@ -33,6 +34,17 @@ _INVISIBLE: Final = r"[\s\u200b-\u200f\u2060\ufeff]"
 _SURROUNDING_BLANKS: Final = re.compile(rf"^{_INVISIBLE}+|(?<!{_INVISIBLE}){_INVISIBLE}+$")
 _SURROGATES: Final = re.compile(r"\\\\|((?i:\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}))")
 _QUOTES: Final = ('""', "''", "“”", "\u2018\u2019", "„“", "«»")
+
+_ARABIC: Final = 0x600
+"""No script before this character needs a joiner."""
+
+INVISIBLE: Final = re.compile(
+    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff"
+    "\ufff9-\ufffb\ud800-\udfff]"
+)
+
+
+_MOST_NAMES: Final = 10
 
 
 class UnknownEncoding(ValueError):
@@ -165,3 +177,39 @@ def shorten(text: str, width: int) -> str:
     """Return `text` on one line of at most `width` characters."""
     line = one_line(text)
     return line if len(line) <= width else f"{line[: max(width - 1, 0)]}…"
+
+
+def visible(text: str) -> str:
+    """Replace every character that hides or reorders text with its code point."""
+    return INVISIBLE.sub(_escape_invisible, text)
+
+
+def _escape_invisible(match: re.Match[str]) -> str:
+    """Return the code point of an invisible character, such as `⟦U+202E⟧`.
+
+    A single joiner inside a word of another script stays: Persian and emoji are spelled with it.
+    """
+    neighbours = match.string[max(match.start() - 1, 0) : match.end() + 1 : 2]
+    is_inside_word = len(neighbours) > 1 and all(ord(char) >= _ARABIC for char in neighbours)
+    if match[0] in "\u200c\u200d" and is_inside_word and not INVISIBLE.search(neighbours):
+        return match[0]
+    return f"⟦U+{ord(match[0]):04X}⟧"
+
+
+def format_names(names: Sequence[str]) -> str:
+    """Return names for use in a sentence: the first ten, and how many more there are."""
+    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
+    return f"{', '.join(names[:_MOST_NAMES])}{more}"
+
+
+def format_first(reasons: Sequence[str]) -> str:
+    """Return the first of several long reasons, and how many more there are."""
+    first, *others = reasons
+    return f"{first}, and {format_count(len(others), 'more reason')}" if others else first
+
+
+def format_count(count: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun, such as "2 keys". Give `plural` only if it is irregular."""
+    if count == 1:
+        return f"{count} {singular}"
+    return f"{count} {plural or f'{singular}s'}"

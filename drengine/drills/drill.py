@@ -25,6 +25,7 @@ from drengine.common.canonical_json import Json
 from drengine.common.clock import Clock
 from drengine.common.errors import StepFailed, UsageError, VerificationError
 from drengine.common.ids import RunId
+from drengine.common.text import format_count
 from drengine.common.times import MINUTE_MS, utc_text
 from drengine.drills.drill_page import WatchedPeople, serve_pages
 from drengine.drills.own_runbooks import OwnRunbooks
@@ -58,7 +59,6 @@ from drengine.lab import commands
 from drengine.lab.settings import Settings
 from drengine.lab.spec import EstateSpec
 from drengine.runbook.suggest import did_you_mean
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.people_times import ASSUMPTION
 from drengine.runbook.types.plan import Plan
 from drengine.runs.status.keys_back import keys_back_at

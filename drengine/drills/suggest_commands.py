@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import JournalError, UsageError
 from drengine.common.files import replace_file
-from drengine.common.ids import region_key
 from drengine.common.shell import command
 from drengine.common.times import utc_text
 from drengine.host.home import Home, default_lab

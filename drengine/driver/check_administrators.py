@@ -21,13 +21,13 @@ from drengine.actions.hsm.candidate import (
 from drengine.actions.lookup.target import ADOPT_CANDIDATE
 from drengine.common.canonical_json import JsonObject, parse_strict
 from drengine.common.errors import GuardError
+from drengine.common.text import format_names
 from drengine.driver.check_gates import request_kind_of
 from drengine.driver.context import RunContext, record_step
 from drengine.driver.holder_tag import RequestDelay
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import StepStatus
 from drengine.runbook.types.catalogue import RequestKind
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import Step
 
 _REMOVED: Final = "removed_administrators"

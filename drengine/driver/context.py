@@ -16,16 +16,17 @@ from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.actions.shapes.plan import as_discovered
 from drengine.common.errors import DrError, JournalError
 from drengine.common.ids import root_of
+from drengine.driver.azure_failures import error_body, new_role_patience
 from drengine.driver.chain import Chain
 from drengine.driver.environment import Environment
 from drengine.driver.rule_checks import check_rules, planned_actions, planned_failovers, read_facts
 from drengine.engine.core.gates import RunStep, first_invalid_gate, guarding_gates
 from drengine.engine.core.optional_commands import time_allowed_ms
-from drengine.engine.core.retry import error_body, is_retried, new_role_patience, waited_ms
+from drengine.engine.core.retry import is_retried, waited_ms
 from drengine.engine.core.scope import expression_scope, why_not_sending
+from drengine.engine.state.operations import Exchange
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import RunState, StepState, StepStatus
-from drengine.estate.azure_resources import Exchange
 from drengine.estate.consumers.missing_keys import list_without_key
 from drengine.estate.recovery.written_off import has_hsm_returned
 from drengine.estate.signed_estate import SignedEstate

@@ -18,10 +18,10 @@ from drengine.common.ids import RunId
 from drengine.common.secret import Secret
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.first_record import KitVersionLabel
+from drengine.engine.state.operations import Exchange
 from drengine.engine.state.records import Record
 from drengine.engine.state.run import RunState, UnverifiedOperator
 from drengine.engine.trust.approval import Judged, Terms
-from drengine.estate.azure_resources import Exchange
 from drengine.runbook.types.catalogue import ActionSpec
 from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
 from drengine.runbook.types.runbook import Runbook

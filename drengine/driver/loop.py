@@ -17,6 +17,7 @@ from drengine.common.clock import ACTIVITY
 from drengine.common.errors import NotCopied
 from drengine.common.ids import RunId, child_id
 from drengine.common.traits import TRAITS, Trait
+from drengine.driver.azure_failures import is_denied
 from drengine.driver.cancel import cancel, open_children
 from drengine.driver.chain import Chain
 from drengine.driver.context import ParentStep, RunContext
@@ -48,7 +49,7 @@ from drengine.engine.core.commands import (
     child_key,
 )
 from drengine.engine.core.decide import decide, stop_reason_of
-from drengine.engine.core.retry import current_outage, is_denied
+from drengine.engine.core.retry import current_outage
 from drengine.engine.core.scope import expression_scope, fan_out_items
 from drengine.engine.state.records import ENGINE, RecordType
 from drengine.engine.state.run import WITHOUT_KEY, RunState, RunStatus, StepStatus

@@ -22,6 +22,12 @@ from drengine.common.errors import (
     UnknownOutcome,
 )
 from drengine.common.ids import RunId
+from drengine.driver.azure_failures import (
+    code_hint,
+    error_body,
+    patience_field,
+    status_after_failed_poll,
+)
 from drengine.driver.check_gates import drifted_gate, void_gate
 from drengine.driver.context import (
     ReadBack,
@@ -38,20 +44,16 @@ from drengine.driver.send import copy_intent, is_still_cleared, wait_for_copy, w
 from drengine.engine.core.gates import first_invalid_gate, guarding_gates
 from drengine.engine.core.retry import (
     backoff_ms,
-    code_hint,
-    error_body,
     findings_error,
     findings_hint,
-    patience_field,
     poll_delay_ms,
     resume_hint,
-    status_after_failed_poll,
     trait_fields,
 )
+from drengine.engine.state.operations import Exchange, Operation, OperationState, OperationStatus
 from drengine.engine.state.records import RecordType, with_excerpts
 from drengine.engine.state.run import ENDS_RUN, StepState
 from drengine.estate.azure_error_codes import UNREACHABLE_MS, look_up_code
-from drengine.estate.azure_resources import Exchange, Operation, OperationState, OperationStatus
 from drengine.runbook.types.catalogue import ActionSpec
 from drengine.runbook.types.findings import Findings, all_hold
 from drengine.runbook.types.runbook import Step

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.actions.shapes.hsm_facts import BackupIdentity
+from drengine.common.azure_ids import GUID
 from drengine.common.canonical_json import JsonObject, plain
 from drengine.common.errors import DrError
-from drengine.common.ids import GUID
 from drengine.driver.context import RunContext, read_step_facts
 from drengine.estate.inventory import Inventory
 from drengine.estate.signed_estate import SignedEstate

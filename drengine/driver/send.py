@@ -40,6 +40,7 @@ from drengine.common.errors import (
 )
 from drengine.common.ids import root_of
 from drengine.common.shell import command, recorded_command
+from drengine.driver.azure_failures import error_body
 from drengine.driver.check_administrators import check_administrators
 from drengine.driver.check_gates import (
     checked_gates,
@@ -66,7 +67,6 @@ from drengine.driver.holder_tag import (
     last_host_may_have_sent,
 )
 from drengine.engine.core.retry import (
-    error_body,
     first_poll_delay_ms,
     poll_delay_ms,
     quiet_until_ms,
@@ -75,9 +75,9 @@ from drengine.engine.core.retry import (
     trait_fields,
 )
 from drengine.engine.core.scope import why_not_sending
+from drengine.engine.state.operations import Exchange, Operation
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import WAITS_FOR_COPY, AbsentBy, Effect, StepState, StepStatus
-from drengine.estate.azure_resources import Exchange, Operation
 from drengine.runbook.types.catalogue import ActionSpec, Repeat
 from drengine.runbook.types.runbook import Runbook, Step
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Final, TypedDict
 
-from drengine.actions.shapes.placement import MissingVersion
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, RoleAssignment, hsm_entry
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.hsm.roles import BUILT_IN
@@ -22,7 +22,6 @@ from drengine.estate.signed_estate import (
     firewall_in,
     has_signed_settings,
 )
-from drengine.runbook.types.findings import format_names
 
 CANDIDATE: Final = "adopt_candidate"
 """The input that has a candidate's resource id. Users' runbooks may have one named `candidate`."""
@@ -68,6 +67,14 @@ class Stage(StrEnum):
             Stage.RESTORING: "is being restored from a backup",
             Stage.RESTORED: "already has keys",
         }[self]
+
+
+class MissingVersion(TypedDict):
+    """A recorded key version that an HSM lacks. `created` is in seconds; null if unknown."""
+
+    name: str
+    version: str
+    created: int | None
 
 
 @dataclass(frozen=True, slots=True)

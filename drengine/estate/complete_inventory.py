@@ -15,8 +15,9 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, Literal, TypeVar, cast
 
+from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import encode
-from drengine.common.ids import part_of_id
+from drengine.common.text import format_names
 from drengine.estate.backup_folders import BACKUP_CONTAINER, recorded_container
 from drengine.estate.inventory import (
     CanaryEntry,
@@ -31,7 +32,6 @@ from drengine.estate.inventory import (
     RoleEntry,
 )
 from drengine.estate.stopped_consumers import likely_protector
-from drengine.runbook.types.findings import format_names
 
 KEPT: Final = "kept"
 

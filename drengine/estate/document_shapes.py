@@ -7,14 +7,6 @@ from typing import NotRequired, TypedDict
 from drengine.estate.inventory import NamedServerEntry, SecurityDomainEntry
 
 
-class FileInput(TypedDict):
-    """The value of an input of type `file` or `document`."""
-
-    path: str
-    sha256: str
-    size: int
-
-
 class DomainDescription(TypedDict):
     """What a security domain says of itself, without being decrypted.
 

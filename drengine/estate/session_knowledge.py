@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from drengine.common.addresses import hsm_name
-from drengine.common.ids import group_id, is_same_id, part_of_id, region_key
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id, region_key
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.complete_inventory import kept_resources
 from drengine.estate.inventory import Inventory

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 from drengine.estate.consumers.named_servers import server_principal, title_of
 from drengine.estate.document_shapes import SqlServerInstance
 from drengine.estate.hsm.private_endpoints import Endpoint

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from drengine.common.ids import part_of_id
+from drengine.common.azure_ids import part_of_id
 from drengine.common.shell import command
 
 STARTING: Final = "starting"

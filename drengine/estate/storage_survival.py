@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Final
 
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 from drengine.common.shell import command
 from drengine.estate.azure_resources import StorageAccount
 from drengine.runbook.types.findings import Finding, Severity

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from drengine.common.shell import command
-from drengine.runbook.types.findings import format_count
-
 if TYPE_CHECKING:  # every command loads this module, also `--version`
-    from drengine.estate.recovery.outcome import MissingFacts, ProtectionFacts
+    pass
 
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - all arithmetic here is UTC without a zone
 _SECOND: Final = 1_000
@@ -20,13 +16,6 @@ _HOUR: Final = 60 * _MINUTE
 _DAY: Final = 24 * _HOUR
 MOST_NAMES: Final = 6
 _SHOWN_DIGITS: Final = 12
-_ARABIC: Final = 0x600
-"""No script before this character needs a joiner."""
-
-INVISIBLE: Final = re.compile(
-    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff"
-    "\ufff9-\ufffb\ud800-\udfff]"
-)
 
 
 def utc(ms: int) -> str:
@@ -97,101 +86,6 @@ def cut(text: str, most: int) -> str:
     return text if len(text) <= most else f"{text[: most - 1]}…"
 
 
-def visible(text: str) -> str:
-    """Replace every character that hides or reorders text with its code point."""
-    return INVISIBLE.sub(_escape_invisible, text)
-
-
-def _escape_invisible(match: re.Match[str]) -> str:
-    """Return the code point of an invisible character, such as `⟦U+202E⟧`.
-
-    A single joiner inside a word of another script stays: Persian and emoji are spelled with it.
-    """
-    neighbours = match.string[max(match.start() - 1, 0) : match.end() + 1 : 2]
-    is_inside_word = len(neighbours) > 1 and all(ord(char) >= _ARABIC for char in neighbours)
-    if match[0] in "\u200c\u200d" and is_inside_word and not INVISIBLE.search(neighbours):
-        return match[0]
-    return f"⟦U+{ord(match[0]):04X}⟧"
-
-
 def size(count: int) -> str:
     """Return a number of bytes with thousands separators."""
     return f"{count:,} bytes"
-
-
-PROTECTED_AGAIN: Final = "Protected again on"
-BY_SIGNATURE: Final = "when an operator signed the journal"
-"""Follows the time of the protection if the signature came after the comparison."""
-
-LACKS_SIGNATURE: Final = "an operator's signature on the journal"
-NOT_COMPARED: Final = "Not protected yet"
-"""Begins the state of an estate that no follow-up run has compared with its inventory."""
-
-
-def protected_as_of(protection: ProtectionFacts) -> str:
-    """Return "Protected as of TIME.", for a comparison that confirms an earlier result.
-
-    The caller must know that the comparison of the estate with its inventory found nothing missing.
-    """
-    if protection.at_ms is None:
-        return "Protected."
-    return f"Protected as of {minute(protection.at_ms)}."
-
-
-def protection_sentence(protection: ProtectionFacts) -> str:
-    """Return whether the estate is protected again, and since when, or how much is missing."""
-    if protection.at_ms is None:
-        return "Not protected: the estate was not compared with its inventory."
-    after = ""
-    if protection.after_ms is not None:
-        after = f", {duration(protection.after_ms)} after the incident"
-    if protection.is_protected:
-        return f"{PROTECTED_AGAIN} {minute(protection.at_ms)}{after}."
-    count = format_count(len(protection.missing), "item was", "items were")
-    return f"Not protected: {count} missing on {minute(protection.at_ms)}{after}."
-
-
-def _describe_missing(missing: MissingFacts) -> str:
-    return missing.what.rstrip(".") + (f", id {missing.id}" if missing.id else "")
-
-
-def format_database_count(online: int, total: int) -> str:
-    """Return how many databases are online. Those of SQL Database servers are not counted."""
-    return f"{online} of {format_count(total, 'managed instance database')} online"
-
-
-def protection_details(
-    protection: ProtectionFacts, follow_up_command: str, *, fills_id: bool = False
-) -> list[str]:
-    """Return the lines that detail a comparison of the estate with its inventory.
-
-    They give the count of online databases, each missing item and how to accept it, the accepted
-    items, and what was not checked. `follow_up_command` plans another comparison. With `fills_id`,
-    the command has the id if only the comparison is missing; reports keep the placeholder.
-    """
-    missing = () if protection.at_ms is None else protection.missing
-    lines = []
-    if protection.databases:
-        lines.append(f"{format_database_count(protection.databases_online, protection.databases)}.")
-    lines += [f"Missing: {_describe_missing(resource)}." for resource in missing]
-    if any(resource.id for resource in missing):
-        # A lost resource must be chosen deliberately, so its id is never filled in.
-        is_only_choice = len(missing) == 1 and missing[0].is_whole_comparison
-        choice = missing[0].id if fills_id and is_only_choice else "ID"
-        ids = ",".join([*(accepted.id for accepted in protection.accepted), choice])
-        if any(resource.is_whole_comparison for resource in missing):
-            with_file = f"{follow_up_command} --input inventory=FILE"
-            lines.append(f"With an inventory from before the loss: {with_file}")
-            accept = command("drengine recover --input {}", f"accept_missing={ids}")
-            lines.append(
-                f"Otherwise, compare the estate yourself. To have an approver accept that: {accept}"
-            )
-        else:
-            lines.append(
-                f"If an item is no longer wanted, plan again with --input accept_missing={ids}."
-            )
-    lines += [
-        f"Accepted as missing: {_describe_missing(accepted)}." for accepted in protection.accepted
-    ]
-    lines += [f"Not checked: {sentence.rstrip('.')}." for sentence in protection.not_checked]
-    return lines

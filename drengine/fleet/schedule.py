@@ -11,7 +11,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from drengine.common.ids import GUID, STEP_ID
+from drengine.common.azure_ids import GUID
+from drengine.common.ids import STEP_ID
 from drengine.common.times import DAY_MS, HOUR_MS, typed_ms
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.problems import Problems

@@ -24,6 +24,7 @@ from drengine.azure.rate_limits import pace
 from drengine.azure.read_timeouts import WAIT_VARIABLE, Silence
 from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.domain_file import read_input_file
+from drengine.common.azure_ids import is_same_id
 from drengine.common.canonical_json import Json, JsonObject, sha256_hex
 from drengine.common.errors import (
     DrError,
@@ -33,7 +34,6 @@ from drengine.common.errors import (
     NotAuthorized,
     PlanStale,
 )
-from drengine.common.ids import is_same_id
 from drengine.common.keyfiles.wrapping import has_private_key
 from drengine.common.secret import USER_DELEGATION
 from drengine.common.shell import command

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from drengine.common.ids import is_same_id, part_of_id
+from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.shell import command
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import USUAL_AUTH, SignIn

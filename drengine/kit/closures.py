@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from drengine.common.errors import KitUnavailable
+from drengine.kit.format.records import CLOSURES
 from drengine.kit.kit import Kit
-from drengine.runs.history.task_checklist import CLOSURES
 
 
 def copy_closures(kit: Kit) -> list[str]:

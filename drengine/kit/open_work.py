@@ -16,15 +16,15 @@ from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import instant_ms
 from drengine.engine.trust.signatures import Signer
+from drengine.estate.check_findings import PROTECTION, Todo
 from drengine.estate.complete_inventory import without_gone
 from drengine.estate.differences.handover import with_served_before
 from drengine.estate.differences.inventory_losses import is_same_hsm, with_losses_of
 from drengine.estate.hsm.lineage import LINEAGE, lineage_of
-from drengine.estate.hsm.production import HsmSuccession, SuccessionKind
+from drengine.estate.hsm.production import HsmSuccession, SuccessionKind, overtakes
 from drengine.estate.hsm.roles import ADMINISTRATOR
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.follow_up import protect_command
-from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.kit.format.records import KitRecord
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.inventories import last_checked_inventory, newest_inventory
@@ -32,7 +32,6 @@ from drengine.kit.kit import Kit
 from drengine.kit.results import OUTCOMES, RunOutcome, read_production
 from drengine.runbook.types.findings import Acceptance
 from drengine.runbook.types.runbook import RunClass
-from drengine.runs.history.recoveries import overtakes
 
 ACCEPTED: Final = "accepted"
 ACCEPT: Final = "drengine check --accept {} --note WHY"

@@ -24,6 +24,7 @@ from drengine.engine.run_state import read_state
 from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.run import RunState, RunStatus, StepStatus
 from drengine.engine.trust.signatures import Signer
+from drengine.estate.check_findings import PROTECTION, Todo
 from drengine.estate.hsm.production import HsmSuccession, Production, SuccessionKind
 from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.purpose import (
@@ -35,7 +36,6 @@ from drengine.estate.recovery.purpose import (
 from drengine.estate.recovery.unpurged_hsm import UnpurgedHsm, unpurged_hsm
 from drengine.evidence.facts.time_parts import find_undriven
 from drengine.evidence.facts.types import EvidenceFacts
-from drengine.evidence.report.readiness import PROTECTION, Todo
 from drengine.kit.format.chain import Chain
 from drengine.kit.format.records import CHECKS, KitRecord
 from drengine.kit.format.signed import untrusted

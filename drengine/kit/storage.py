@@ -14,11 +14,10 @@ from drengine.common.canonical_json import canonical
 from drengine.common.errors import InputError, InputFileError, KitUnavailable
 from drengine.common.files import LITTER, UNFINISHED, read_file, write_new
 from drengine.common.system import IS_WINDOWS, stays_below
-from drengine.common.text import one_line, strip_quotes, utf8_bytes
+from drengine.common.text import format_count, one_line, strip_quotes, utf8_bytes
 from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 from drengine.estate.backup_folders import primary_url
 from drengine.runbook.input_types import looks_secret
-from drengine.runbook.types.findings import format_count
 
 REHYDRATE: Final = (
     "Rehydrate the kit's archived blobs to the Hot tier, which takes up to 15 hours, and exclude"

@@ -20,8 +20,8 @@ from drengine.common.shell import command
 from drengine.common.times import DAY_MS
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import how_to_sign
+from drengine.estate.check_findings import Acceptable
 from drengine.estate.hsm.production import HsmSuccession
-from drengine.evidence.report.readiness import Acceptable
 from drengine.kit.format.call import (
     UNVERIFIED_CALLS,
     KitCall,

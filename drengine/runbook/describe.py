@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from drengine.common.text import format_count
 from drengine.runbook.durations import format_duration
 from drengine.runbook.expressions.evaluate import is_expression, references_in
 from drengine.runbook.expressions.in_words import condition_in_words, role_in_words, text_in_words
@@ -17,7 +18,6 @@ from drengine.runbook.graph import has_gate, upstream
 from drengine.runbook.irreversible import IrreversibleAction, irreversible_actions
 from drengine.runbook.loading.child import load_child
 from drengine.runbook.types.catalogue import COMMANDS, WORK, WORK_ACTION, Catalogue
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.runbook import InputSpec, InputType, Runbook, Step
 
 

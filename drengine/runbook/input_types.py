@@ -12,8 +12,8 @@ from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
 from drengine.common.addresses import backup_folder, hsm_name, web_address
+from drengine.common.azure_ids import GUID, HSM_NAME, LAB_HSM_NAME, region_key
 from drengine.common.canonical_json import Json, parse_strict, plain
-from drengine.common.ids import GUID, HSM_NAME, LAB_HSM_NAME, region_key
 from drengine.common.keyfiles.wrapping import has_private_key
 from drengine.common.secret import SECRET_SCHEMES, USER_DELEGATION, SecretRef
 from drengine.common.text import parse_boolean, strip_quotes

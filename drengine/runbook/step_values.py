@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import Json
 from drengine.common.errors import InputError
-from drengine.engine.state.tasks import task_id
+from drengine.common.ids import task_id
 from drengine.runbook.expressions.evaluate import evaluate_command, inserted_values, resolve
 from drengine.runbook.input_types import (
     MistypedInput,

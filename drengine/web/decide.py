@@ -22,9 +22,9 @@ from drengine.actions.gate_wording import describe_request
 from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.errors import InputError
 from drengine.common.ids import RunId, root_of
+from drengine.common.text import visible
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
-from drengine.evidence.text import visible
 from drengine.host.home import Home
 from drengine.kit.run_link import CALL_FILE, exchange_folder, kit_link
 from drengine.runs.decisions import passkeys

@@ -34,7 +34,8 @@ from drengine.azure.cloud import AzureCloud
 from drengine.common.addresses import NamedHsm
 from drengine.common.ids import run_id_of
 from drengine.driver.chain import Chain
-from drengine.estate.azure_resources import Operation, OperationState, RoleAssignment
+from drengine.engine.state.operations import Operation, OperationState
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec
 

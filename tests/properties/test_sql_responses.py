@@ -22,16 +22,15 @@ from campaigns.simulation.world import Simulation
 from support.sql_error_codes import STATUS_OF
 
 from drengine.common.errors import AzureError, UnknownOutcome
-from drengine.engine.state.run import RunStatus
-from drengine.estate.azure_error_codes import SERVICE_CODES, look_up_code
-from drengine.estate.azure_resources import (
-    Database,
-    NewHsm,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_error_codes import SERVICE_CODES, look_up_code
+from drengine.estate.azure_resources import Database, NewHsm
 from drengine.estate.consumers.key_validation import UNTESTED
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ import pytest
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.drills.situations import SITUATIONS, Scene, surviving_storage
-from drengine.estate.azure_resources import OperationState
+from drengine.engine.state.operations import OperationState
 from drengine.lab import commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

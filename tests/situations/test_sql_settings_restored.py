@@ -12,7 +12,7 @@ import pytest
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
 from drengine.drills import drill
-from drengine.estate.azure_resources import OperationState
+from drengine.engine.state.operations import OperationState
 from drengine.lab import commands
 
 pytestmark = [pytest.mark.slow, pytest.mark.situations, pytest.mark.timeout(500)]

@@ -44,9 +44,11 @@ from drengine.actions.lookup.target import require_own_target
 from drengine.common.canonical_json import JsonObject, digest
 from drengine.common.errors import AzureError, DrError, GuardError, NotAuthorized
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import MINUTE_MS, utc_seconds
+from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.engine.state.run import NOT_NEEDED
-from drengine.estate.azure_resources import HsmResource, Operation, OperationStatus
+from drengine.estate.azure_resources import HsmResource
 from drengine.estate.backup_folders import (
     UNLISTED,
     folder_form,
@@ -65,15 +67,7 @@ from drengine.runbook.types.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.runbook.types.findings import (
-    Finding,
-    block,
-    block_plan,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, block, block_plan, ok, warn
 
 _BAD_REQUEST: Final = 400
 _REQUIRED_BACKUP_AGE_MS: Final = 30 * MINUTE_MS

@@ -60,7 +60,8 @@ from drengine.common.canonical_json import JsonObject, digest
 from drengine.common.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.common.gather import each
 from drengine.common.times import instant_ms, utc_seconds, utc_text
-from drengine.estate.azure_resources import HsmResource, KeyVersion, Operation, OperationState
+from drengine.engine.state.operations import Operation, OperationState
+from drengine.estate.azure_resources import HsmResource, KeyVersion
 from drengine.estate.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.estate.backup_shapes import PlannedBackup
 from drengine.estate.differences.keys import VersionId, compare_keys

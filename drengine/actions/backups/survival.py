@@ -10,6 +10,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.storage import backup_account
+from drengine.common.text import format_count, format_names
 from drengine.estate.azure_resources import StorageAccount
 from drengine.estate.backup_folders import rehydrate_advice
 from drengine.estate.inventory import Inventory
@@ -22,14 +23,7 @@ from drengine.estate.storage_survival import (
     survival_of,
     why_unreadable,
 )
-from drengine.runbook.types.findings import (
-    STOPS,
-    Finding,
-    Severity,
-    format_count,
-    format_names,
-    warn,
-)
+from drengine.runbook.types.findings import STOPS, Finding, Severity, warn
 
 _RULE: Final = "backup-storage"
 

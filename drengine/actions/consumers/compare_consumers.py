@@ -32,8 +32,9 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
 from drengine.common.shell import command
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR
-from drengine.estate.azure_resources import Consumer, Database, HsmResource, Operation
+from drengine.estate.azure_resources import Consumer, Database, HsmResource
 from drengine.estate.consumers.key_state import Cause, KeyState
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import (

@@ -30,10 +30,12 @@ from drengine.actions.shapes.consumers import ManualSwitch, PlannedConsumers, Sw
 from drengine.actions.shapes.recovery import PlannedChanges
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import part_of_id, region_key
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.common.ids import task_id
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import Consumer, HsmResource
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import (
@@ -48,7 +50,7 @@ from drengine.estate.consumers.kinds import (
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.follow_up import CONSUMERS
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import format_count, format_names, ok
+from drengine.runbook.types.findings import ok
 from drengine.runbook.types.known_inputs import as_names
 
 

@@ -22,6 +22,7 @@ from drengine.actions.lookup.inventory import inventory_of
 from drengine.azure.ports import Cloud, HsmData
 from drengine.common.addresses import NamedHsm
 from drengine.common.errors import AzureError, NotAuthorized
+from drengine.estate.azure_error_codes import is_by_firewall
 from drengine.estate.azure_resources import (
     Consumer,
     Database,
@@ -29,7 +30,6 @@ from drengine.estate.azure_resources import (
     Instance,
     KeyVersion,
     RoleAssignment,
-    is_by_firewall,
 )
 from drengine.estate.consumers.database_status import list_without_server_key
 from drengine.estate.consumers.key_state import (

@@ -36,19 +36,16 @@ from drengine.actions.sql.databases import find_secondaries, inaccessible_before
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
-from drengine.common.ids import group_of, is_same_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import (
-    DATABASE_OWNER,
-    LATE_SWITCH,
-    UNTIL_SEARCHED,
-    ManualTask,
-    task_id,
-)
-from drengine.estate.azure_resources import Consumer, FailoverGroup, Instance, Operation
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import Operation
+from drengine.engine.state.tasks import DATABASE_OWNER, LATE_SWITCH, UNTIL_SEARCHED, ManualTask
+from drengine.estate.azure_resources import Consumer, FailoverGroup, Instance
 from drengine.estate.consumers.key_state import (
     Cause,
     HasKey,
@@ -63,7 +60,7 @@ from drengine.estate.inventory import InstanceEntry
 from drengine.estate.recovery.follow_up import CONSUMERS, PROTECTORS
 from drengine.estate.recovery.outcome import LOSSES, NAMED, UNPLANNED, WRITTEN_OFF_DATABASES, Loss
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, block, ok, warn
 
 _RULE: Final = "users"
 _UNLINKED_ADVICE: Final = (

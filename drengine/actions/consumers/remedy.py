@@ -16,11 +16,12 @@ from drengine.actions.key_use.stopped_instances import (
 )
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.canonical_json import Json
-from drengine.common.ids import group_of, part_of_id
+from drengine.common.ids import task_id
 from drengine.common.shell import and_then, command
 from drengine.engine.state.run import StepStatus
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_state import (

@@ -35,14 +35,17 @@ from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.protectors import REVALIDATION_MS, warn_of_stopped_rotation
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import gather
-from drengine.common.ids import region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import Operation
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_error_codes import NEW_ROLE_MS
-from drengine.estate.azure_resources import Consumer, InstanceKey, Operation
+from drengine.estate.azure_resources import Consumer, InstanceKey
 from drengine.estate.consumers.database_status import (
     is_coming_online,
     is_paused,
@@ -60,7 +63,7 @@ from drengine.runbook.types.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.runbook.types.findings import BRIEF, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import BRIEF, block, ok, warn
 
 _BUSY_STATES: Final = ("creating", "updating")
 

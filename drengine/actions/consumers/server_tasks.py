@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from drengine.actions.action import StepContext
 from drengine.actions.rules.key_access import causes_of
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.consumers.named_servers import (
     SQL_SERVER_SWITCH,

@@ -20,6 +20,7 @@ from drengine.actions.lookup.lineage import earlier_inventory
 from drengine.actions.lookup.storage import RESTORE_RIGHTS, az_options, storage_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized, Waiting
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import KeyVersion
 from drengine.estate.backup_folders import recorded_container, recorded_folders
@@ -50,7 +51,7 @@ from drengine.estate.differences.keys import VersionId
 from drengine.estate.differences.records import Difference, Kind
 from drengine.estate.differences.roles import Role
 from drengine.estate.inventory import Inventory, KeyEntry, LostEntry
-from drengine.runbook.types.findings import Finding, Severity, format_names
+from drengine.runbook.types.findings import Finding, Severity
 from drengine.runbook.types.known_inputs import given_object
 
 _MOST_READS: Final = 20

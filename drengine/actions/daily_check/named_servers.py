@@ -6,12 +6,13 @@ from collections.abc import Iterator
 
 from drengine.actions.sqlserver.listed_keys import find_key_problem
 from drengine.actions.sqlserver.listed_roles import find_missing_role
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import KeyVersion
 from drengine.estate.consumers.key_users import CONSUMER_KEY, SUBJECT
 from drengine.estate.consumers.named_servers import SERVER_KEY, title_of
 from drengine.estate.differences.roles import Role
 from drengine.estate.inventory import Inventory, KeyEntry, NamedServerEntry
-from drengine.runbook.types.findings import STOPS, Finding, Severity, format_names, warn
+from drengine.runbook.types.findings import STOPS, Finding, Severity, warn
 
 
 def named_server_findings(inventory: Inventory, now_ms: int) -> Iterator[Finding]:

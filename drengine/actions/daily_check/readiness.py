@@ -66,8 +66,9 @@ from drengine.actions.sql.groups import discover_groups
 from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
 from drengine.common.errors import AzureError, DrError, JournalError, Waiting
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, MINUTE_MS, typed_ms, utc_seconds, utc_text
-from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.estate.backup_folders import (
     folder_prefix,
     folder_time_ms,
@@ -101,16 +102,7 @@ from drengine.estate.inventory import Inventory, KeyEntry, SecurityDomainEntry
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import (
-    STOPS,
-    Finding,
-    Findings,
-    Severity,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import STOPS, Finding, Findings, Severity, ok, warn
 from drengine.runbook.types.known_inputs import given_object
 from drengine.runbook.types.runbook import RunClass
 

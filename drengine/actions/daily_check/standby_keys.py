@@ -13,6 +13,7 @@ from drengine.actions.lookup.target import used_keys
 from drengine.azure.ports import Cloud
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
+from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, instant_ms
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.consumers.key_users import gap_text
@@ -20,7 +21,7 @@ from drengine.estate.consumers.named_servers import list_server_keys
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.standby import StandbyState, standby_of
 from drengine.estate.inventory import KeyEntry
-from drengine.runbook.types.findings import STOPS, Finding, format_count, format_names, warn
+from drengine.runbook.types.findings import STOPS, Finding, warn
 
 READ_ADVICE: Final = (
     "Reading its keys takes the role Managed HSM Crypto User, which a refresh copies from the"

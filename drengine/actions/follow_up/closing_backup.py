@@ -34,16 +34,13 @@ from drengine.actions.shapes.network import NO_NETWORK
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.engine.state.run import NEW_INVENTORY, NOT_NEEDED, URGENT, StepStatus
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.estate.azure_resources import (
-    HsmResource,
-    KeyVersion,
-    Operation,
-    OperationState,
-    OperationStatus,
-)
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
+from drengine.estate.azure_resources import HsmResource, KeyVersion
 from drengine.estate.backup_folders import (
     UNLISTED,
     folder_time_ms,
@@ -57,7 +54,7 @@ from drengine.estate.differences.replacement import with_keys_found
 from drengine.estate.hsm.lineage import LINEAGE, Lineage
 from drengine.estate.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.runbook.types.catalogue import Needs, Parameter
-from drengine.runbook.types.findings import all_hold, format_names, warn
+from drengine.runbook.types.findings import all_hold, warn
 
 _BACKUP_MS: Final = 15 * 60_000
 """How long a recovery waits for its backup. Recorded backups took seconds."""

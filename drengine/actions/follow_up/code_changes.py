@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from drengine.actions.inventory.compare_endpoints import connection_of
 from drengine.ceremony.documents.terraform import ManagedResource, hcl
-from drengine.common.ids import is_same_id, name_for_hsm, part_of_id, region_key
+from drengine.common.azure_ids import is_same_id, name_for_hsm, part_of_id, region_key
 from drengine.estate.azure_resources import (
     FailoverGroup,
     HsmResource,

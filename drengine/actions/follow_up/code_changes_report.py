@@ -44,8 +44,9 @@ from drengine.ceremony.documents.terraform import ManagedResource, hcl, managed_
 from drengine.common.errors import AzureError, GuardError, InputFileError
 from drengine.common.files import read_file
 from drengine.common.gather import each, gather
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import FailoverGroup, HsmResource, Protector
 from drengine.estate.document_shapes import TerraformResource
 from drengine.estate.hsm.lineage import PREDECESSOR_TAG

@@ -49,12 +49,13 @@ from drengine.actions.sql.compare_settings import PROTECTOR_PATH
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import StepStatus
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.consumers.key_state import Cause, count_with_key
-from drengine.estate.document_shapes import FileInput
 from drengine.estate.recovery.follow_up import (
     ACCEPTED_FACT,
     CHANGES_FACT,
@@ -70,8 +71,9 @@ from drengine.estate.recovery.missing_resources import Change, ConsumerChange, N
 from drengine.estate.recovery.outcome import CONSUMER_NAMES, SEARCHED_EVERYWHERE
 from drengine.runbook.suggest import did_you_mean
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import format_count, format_names, ok, warn
+from drengine.runbook.types.findings import ok, warn
 from drengine.runbook.types.known_inputs import KnownValues, as_names
+from drengine.runbook.types.runbook import FileInput
 
 _RULE: Final = "protected"
 _ADMINISTRATOR: Final = "HSM administrator"

@@ -49,9 +49,9 @@ from drengine.actions.sql.lost_copies import (
 )
 from drengine.actions.sql.out_of_service import why_out_of_service
 from drengine.actions.sql.validate_keys import validate_protectors
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, is_same_id
 from drengine.common.shell import command
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import Database

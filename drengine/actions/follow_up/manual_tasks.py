@@ -17,19 +17,21 @@ from drengine.actions.inventory.compare_settings import diagnostic_changes, lock
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError, Waiting
 from drengine.common.gather import each
-from drengine.common.ids import region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command, name_subscriptions, prefix_commands, split_commands
+from drengine.common.text import format_first
 from drengine.common.traits import Trait
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.differences.serving import serving_regions
 from drengine.estate.hsm.settings import DiagnosticSetting, Lock
 from drengine.estate.recovery.follow_up import CONSUMERS
 from drengine.estate.recovery.missing_resources import Change, Next, join_commands
 from drengine.runbook.types.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import format_first, ok
+from drengine.runbook.types.findings import ok
 
 TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
 """Returns whether a manual task has been done on the target HSM."""

@@ -29,9 +29,9 @@ from drengine.actions.lookup.inventory import read_inventory
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.network import Firewall, LeftOutEndpoint, PlannedNetwork
 from drengine.common.addresses import PUBLIC_ADDRESSES, firewall_range
+from drengine.common.azure_ids import group_id, group_of, region_key
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import group_id, group_of, region_key
 from drengine.estate.azure_resources import hsm_entry
 from drengine.estate.complete_inventory import is_kept
 from drengine.estate.hsm.private_endpoints import (

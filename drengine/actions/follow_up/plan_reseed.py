@@ -36,9 +36,9 @@ from drengine.actions.sql.lost_copies import (
 )
 from drengine.actions.sql.reseed_checks import missing_endpoints
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, utc_seconds, utc_text
 from drengine.engine.state.run import StepState

@@ -79,14 +79,15 @@ from drengine.actions.sql.reseed_checks import (
     with_passed_test,
 )
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, StepFailed
-from drengine.common.ids import group_of
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.engine.state.run import LOST_LISTENERS
 from drengine.engine.state.tasks import MANUAL_TASKS
 from drengine.estate.azure_permissions import DENY_ASSIGNMENT, lock_commands
-from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
 from drengine.estate.consumers.database_status import is_inaccessible, is_online, is_restoring
 from drengine.estate.consumers.listeners import DELETED_LISTENERS, listener_outputs
 from drengine.runbook.types.catalogue import (
@@ -96,7 +97,7 @@ from drengine.runbook.types.catalogue import (
     Permissions,
     Repeat,
 )
-from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, block, ok, warn
 
 _RULE: Final = "reseed"
 _INSTANCES: Final = "Microsoft.Sql/managedInstances"

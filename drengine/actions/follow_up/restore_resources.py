@@ -75,23 +75,17 @@ from drengine.actions.standby.compare import standby_changes
 from drengine.common.canonical_json import JsonObject, decode, encode
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
+from drengine.common.text import format_count, format_first, format_names
+from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR
 from drengine.estate.azure_permissions import DENY_ASSIGNMENT
-from drengine.estate.azure_resources import Operation, OperationStatus
 from drengine.estate.consumers.key_state import Cause
 from drengine.estate.inventory import OptionalMember
 from drengine.estate.recovery.follow_up import CONSUMERS, FAILOVER_GROUPS
 from drengine.estate.recovery.missing_resources import Change, ConsumerChange, Next, join_commands
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import (
-    block,
-    format_count,
-    format_first,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import block, ok, warn
 
 _RULE: Final = "put-back"
 _PROBLEM: Final = "problem"

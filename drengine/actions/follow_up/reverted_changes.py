@@ -29,6 +29,7 @@ from drengine.actions.rules.roles import removal_caution, role_name
 from drengine.actions.shapes.hsm_facts import RoleRow, TurnedBack
 from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.errors import AzureError
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import KeyVersion, RoleAssignment, key_entry
@@ -41,7 +42,6 @@ from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.follow_up import TURNED_BACK_FACT
 from drengine.estate.recovery.missing_resources import Change, Next
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import format_count, format_names
 
 LOCAL_ROLES: Final = "local-roles"
 KEY_VERSIONS: Final = "key-versions"

@@ -33,7 +33,7 @@ from drengine.actions.shapes.follow_up_facts import (
     WaivedItem,
 )
 from drengine.actions.shapes.region_facts import GroupFailover, LostWithRegion
-from drengine.runbook.types.findings import format_count
+from drengine.common.text import format_count
 
 _PROTECTOR_REMARKS: Final = {
     ROTATION_ENDS: "the switch turns off its automatic rotation",

@@ -29,9 +29,9 @@ from drengine.actions.shapes.hsm_facts import (
     TurnedBack,
 )
 from drengine.actions.shapes.region_facts import RegionExtension
+from drengine.common.text import format_count
 from drengine.estate.document_shapes import NewCustodians
 from drengine.estate.hsm.roles import BUILT_IN
-from drengine.runbook.types.findings import format_count
 
 
 def describe_planned_copy(fact: PlannedCopy) -> Iterator[str]:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from drengine.common.ids import GUID
+from drengine.common.azure_ids import GUID
 from drengine.runbook.types.gate_context import NATIONAL_GRAPH_HOSTS, GateContext, KnownPrincipal
 
 _PLAIN_NAME: Final = re.compile(r"[\w./@-]+", re.ASCII)

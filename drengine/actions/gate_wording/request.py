@@ -25,10 +25,9 @@ from drengine.actions.gate_wording.phrases import bullets
 from drengine.actions.gate_wording.principals import Principals
 from drengine.actions.gate_wording.wording import FACTS, choose_wording
 from drengine.common.shell import command
-from drengine.common.text import one_line
+from drengine.common.text import one_line, visible
 from drengine.engine.state.run import SECOND_PERSON, UNVERIFIED, unverified_operator
 from drengine.engine.trust.approval import Asked
-from drengine.evidence.text import visible
 from drengine.runbook.types.findings import ANNOUNCES, PRINCIPALS
 from drengine.runbook.types.gate_context import GateContext
 

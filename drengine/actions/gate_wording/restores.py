@@ -29,8 +29,8 @@ from drengine.actions.shapes.standby_facts import (
     StandbyPlace,
     TakeoverStandby,
 )
+from drengine.common.text import format_count
 from drengine.common.times import utc_text
-from drengine.runbook.types.findings import format_count
 
 
 def describe_backup(fact: FolderListing) -> Iterator[str]:

@@ -44,13 +44,14 @@ from drengine.actions.rules.target import (
 from drengine.actions.shapes.hsm_facts import HsmToAdopt
 from drengine.actions.shapes.placement import AbandonedHsm
 from drengine.ceremony.documents.domain import describe_domain
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import DomainError, GuardError, HandedOver, InputError
-from drengine.common.ids import region_key
 from drengine.common.shell import command
 from drengine.common.times import is_same_time, utc_seconds
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.run import StepStatus
-from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.estate.azure_resources import HsmResource
 from drengine.runbook.types.catalogue import Needs, Parameter
 from drengine.runbook.types.findings import block, ok
 from drengine.runbook.types.known_inputs import domain_digest

@@ -43,20 +43,22 @@ from drengine.actions.lookup.target import (
 from drengine.actions.rules.target import INSTEAD_OF_CANDIDATE
 from drengine.actions.shapes.hsm_facts import CandidateHsm
 from drengine.actions.shapes.placement import PlannedCandidate
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, DrError, GuardError, InputError
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time
 from drengine.common.traits import Trait
-from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import HsmResource
 from drengine.estate.candidate_hsm import Candidate, Stage, TrustedState, network_of
 from drengine.estate.hsm.lineage import predecessor_tag
 from drengine.estate.hsm.standby import standby_of
 from drengine.estate.inventory import Inventory
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import block, format_names, ok
+from drengine.runbook.types.findings import block, ok
 
 ADMINISTRATORS: Final = "administrators"
 """The output with the administrators that were approved, or that this run's restore has set."""

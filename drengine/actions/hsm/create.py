@@ -38,21 +38,16 @@ from drengine.actions.lookup.target import (
 from drengine.actions.rules.placement import exemption_command
 from drengine.actions.rules.target import INSTEAD_OF_CANDIDATE
 from drengine.common.addresses import PUBLIC_ADDRESSES, firewall_range
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, NotAuthorized
 from drengine.common.gather import each
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.shell import command
 from drengine.common.times import SAME_TIME_MS, instant_ms
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.run import NOT_NEEDED
-from drengine.estate.azure_resources import (
-    HsmResource,
-    HsmTrace,
-    NewHsm,
-    Operation,
-    find_named,
-    is_by_policy,
-)
+from drengine.estate.azure_error_codes import is_by_policy
+from drengine.estate.azure_resources import HsmResource, HsmTrace, NewHsm, find_named
 from drengine.estate.hsm.lineage import predecessor_tag
 from drengine.estate.hsm.tags import ChosenTags, choose_tags
 from drengine.estate.inventory import Inventory

@@ -26,24 +26,21 @@ from drengine.actions.shapes.restore_facts import AffectedConsumers
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of, region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time
-from drengine.engine.state.tasks import (
-    CHECK_BEFORE_DELETION,
-    HSM_ADMINISTRATOR,
-    ManualTask,
-    task_id,
-)
+from drengine.engine.state.tasks import CHECK_BEFORE_DELETION, HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import HsmResource, KeyVersion
 from drengine.estate.differences.keys import VALIDITY, compare_keys
 from drengine.estate.differences.roles import Role, compare_roles
 from drengine.estate.hsm.standby import standby_of
 from drengine.estate.recovery.follow_up import protect_command
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import format_names, ok, warn
+from drengine.runbook.types.findings import ok, warn
 
 _AT_ONCE: Final = 8
 """How many keys have their versions listed at once. It is low because the HSM is in production."""

@@ -36,20 +36,17 @@ from drengine.actions.lookup.target import (
 from drengine.actions.lookup.target_keys import read_target_keys
 from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.shapes.hsm_facts import BackupIdentity, RestoredRoles, RoleRow
+from drengine.common.azure_ids import is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, NotAuthorized, UnknownOutcome
-from drengine.common.ids import is_same_id
-from drengine.estate.azure_resources import (
-    Operation,
-    OperationState,
-    OperationStatus,
-    RoleAssignment,
-)
+from drengine.common.text import format_count
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.estate.consumers.database_status import is_online, is_out_of_service
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER, CRYPTO_USER
 from drengine.estate.inventory import RoleEntry
 from drengine.runbook.types.catalogue import Needs, Parameter, Permissions
-from drengine.runbook.types.findings import block, format_count, ok
+from drengine.runbook.types.findings import block, ok
 from drengine.runbook.types.known_inputs import given_object
 
 MOST_ROLES: Final = 50

@@ -20,12 +20,13 @@ from drengine.actions.lookup.hsm_update import FIREWALL, PUBLIC_ACCESS, UpdateTa
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.target import hsm_update_spec, require_own_target, target_hsm
 from drengine.actions.shapes.network import Firewall, NetworkAcls
+from drengine.common.azure_ids import group_id, region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import group_id, region_key
 from drengine.common.shell import command, group_option
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.run import StepStatus
 from drengine.engine.state.tasks import ManualTask
-from drengine.estate.azure_resources import HsmResource, Operation, hsm_entry
+from drengine.estate.azure_resources import HsmResource, hsm_entry
 from drengine.estate.inventory import HsmEntry
 from drengine.estate.recovery.missing_resources import Change, Next
 from drengine.runbook.types.catalogue import Needs

@@ -17,9 +17,9 @@ from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import CREATE_ACTION
 from drengine.actions.shapes.placement import PolicyDemands
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, ExpressionError, GuardError, InputError
-from drengine.common.ids import group_of
 from drengine.estate.azure_resources import HsmResource, NewHsm
 from drengine.runbook.expressions.evaluate import resolve
 from drengine.runbook.step_values import typed_values

@@ -34,12 +34,14 @@ from drengine.actions.rules.roles import MAX_ROLES_SHOWN, removal_caution, role_
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
+from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import is_same_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import key_entry
 from drengine.estate.candidate_hsm import describe_missing_versions, list_missing_versions
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
@@ -49,7 +51,7 @@ from drengine.estate.differences.roles import compare_roles
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.estate.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 _AT_ONCE: Final = 16

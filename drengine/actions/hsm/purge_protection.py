@@ -9,7 +9,7 @@ from drengine.actions.lookup.hsm_update import PURGE_PROTECTION, UpdateTarget
 from drengine.actions.lookup.target import hsm_update_spec, require_own_target
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
-from drengine.estate.azure_resources import Operation
+from drengine.engine.state.operations import Operation
 from drengine.runbook.types.catalogue import Irreversible, Needs
 from drengine.runbook.types.findings import block, ok
 

@@ -35,13 +35,14 @@ from drengine.ceremony.documents.domain import inspect_restore_blob
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, DrError, GuardError
 from drengine.common.shell import command, group_option
-from drengine.estate.azure_resources import (
-    HsmResource,
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.estate.azure_resources import HsmResource
 from drengine.estate.document_shapes import CustodianCertificate, NewCustodians
 from drengine.estate.recovery.missing_resources import Next, join_commands
 from drengine.runbook.types.catalogue import (
@@ -52,15 +53,7 @@ from drengine.runbook.types.catalogue import (
     Permissions,
     Repeat,
 )
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    block,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 from drengine.runbook.types.runbook import RunClass
 
 if TYPE_CHECKING:

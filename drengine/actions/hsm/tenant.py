@@ -11,8 +11,8 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id
 from drengine.common.errors import GuardError
-from drengine.common.ids import group_id, is_same_id, part_of_id
 from drengine.common.shell import command
 from drengine.runbook.types.findings import Findings, warn
 

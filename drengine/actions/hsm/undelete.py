@@ -29,18 +29,14 @@ from drengine.actions.lookup.find_hsm import describe_deletion, find_hsm, resour
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.hsm_facts import HsmToUndelete
 from drengine.actions.shapes.placement import PlannedUndelete
+from drengine.common.azure_ids import group_of, is_same_id, part_of_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, InputError
-from drengine.common.ids import group_of, is_same_id, part_of_id
 from drengine.common.shell import command, subscription_option
 from drengine.common.times import HOUR_MS, instant_ms, utc_text
-from drengine.estate.azure_resources import (
-    DeletedHsm,
-    HsmResource,
-    HsmTrace,
-    Operation,
-    is_by_firewall,
-)
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_error_codes import is_by_firewall
+from drengine.estate.azure_resources import DeletedHsm, HsmResource, HsmTrace
 from drengine.estate.hsm.private_endpoints import GROUP_ID
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.runbook.types.findings import Finding, block, ok, warn

@@ -18,9 +18,9 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.network import NO_NETWORK, PlannedNetwork
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, is_same_id
 from drengine.common.shell import command
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.hsm.private_endpoints import (

@@ -19,16 +19,16 @@ from drengine.actions.inventory.read_settings import own_documents
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import subscription_of_identity, target_hsm
+from drengine.common.azure_ids import group_id, name_for_hsm, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
-from drengine.common.ids import group_id, name_for_hsm, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, hsm_entry
 from drengine.estate.differences.fixes import attach_identities
 from drengine.estate.hsm.settings import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock
 from drengine.estate.hsm.tags import choose_tags
 from drengine.estate.recovery.missing_resources import Change, Next
-from drengine.runbook.types.findings import format_names
 
 T = TypeVar("T", DiagnosticSetting, AzureRole, Lock)
 

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from drengine.azure.ports import Subscription
+from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, part_of_id
 from drengine.estate.azure_permissions import find_missing_actions
 from drengine.estate.azure_resources import ManagedIdentity
 from drengine.estate.backup_folders import recorded_container

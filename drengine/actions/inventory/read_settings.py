@@ -14,6 +14,7 @@ from drengine.azure.ports import Cloud, HsmData
 from drengine.common.canonical_json import encode
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import Database, Instance
 from drengine.estate.backup_folders import account_of
 from drengine.estate.complete_inventory import path_of
@@ -21,7 +22,6 @@ from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import Notes, note_failure
 from drengine.estate.hsm.settings import AzureRole, DiagnosticSetting, Lock
 from drengine.estate.inventory import BackupAccountEntry, ExtensionEntry, Inventory, RetentionEntry
-from drengine.runbook.types.findings import format_names
 
 _Kind = type[DiagnosticSetting] | type[AzureRole] | type[Lock]
 

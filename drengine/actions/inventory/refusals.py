@@ -14,12 +14,12 @@ from typing import Any, Final
 from drengine.actions.action import StepContext
 from drengine.actions.inventory.compare_endpoints import GIVEN_UP, explain_full_subnet
 from drengine.actions.lookup.storage import try_read
+from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import part_of_id
+from drengine.common.text import format_names
 from drengine.estate.azure_permissions import lock_commands
 from drengine.estate.recovery.follow_up import item_id, protect_command
 from drengine.estate.recovery.missing_resources import Change, Next
-from drengine.runbook.types.findings import format_names
 
 _PRINCIPAL_NOT_FOUND: Final = "PrincipalNotFound"
 _DISCONNECT: Final = "Microsoft.KeyVault/managedHSMs/privateEndpointConnectionProxies/delete"

@@ -42,10 +42,10 @@ from drengine.actions.lookup.storage import (
 )
 from drengine.azure.ports import Cloud, HsmData
 from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.azure_ids import group_of, part_of_id, region_key
 from drengine.common.canonical_json import encode
 from drengine.common.errors import AzureError, InputError, NotAuthorized
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of, part_of_id, region_key
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import (
     Consumer,

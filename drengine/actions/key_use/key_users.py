@@ -16,10 +16,11 @@ from drengine.actions.key_use.instances import as_instance, is_among, read_keys_
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.errors import AzureError, NoResponse
 from drengine.common.gather import each, gather, read_subscriptions
-from drengine.common.ids import is_same_id, part_of_id
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.common.ids import task_id
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import Consumer, Instance, RoleAssignment
 from drengine.estate.consumers.key_users import (
     InstanceWithKeys,

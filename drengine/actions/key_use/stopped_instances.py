@@ -6,11 +6,12 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.target import kid_on
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import part_of_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import Remedy
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, change_command

@@ -30,9 +30,9 @@ from drengine.actions.shapes.restore_facts import AffectedConsumers, StrandedCon
 from drengine.actions.shapes.retiring import PlannedRetirement
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import part_of_id
 from drengine.estate.azure_resources import Consumer, FailoverGroup, Instance, KeyVersion
 from drengine.estate.consumers.key_users import InstanceWithKeys, KeyUsers, key_and_version
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, change_command, kind_of

@@ -32,27 +32,23 @@ from drengine.actions.key_use.users_of_lost_keys import RetiringVersions, read_i
 from drengine.actions.keys.plan_retirement import find_current_users
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import quick_spec
+from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import part_of_id, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
+from drengine.engine.state.operations import Operation
 from drengine.estate.azure_permissions import find_missing_actions
-from drengine.estate.azure_resources import (
-    SQL_KEY_BITS,
-    Instance,
-    KeptBackup,
-    KeyVersion,
-    Operation,
-)
+from drengine.estate.azure_resources import SQL_KEY_BITS, Instance, KeptBackup, KeyVersion
 from drengine.estate.consumers.key_users import KeyUsers, gap_text, key_and_version
 from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.estate.differences.check_snapshot import BackupsAtStake
 from drengine.estate.inventory import Inventory
 from drengine.estate.stopped_consumers import start_command
 from drengine.runbook.types.catalogue import Needs, Permissions
-from drengine.runbook.types.findings import block, format_names, ok
+from drengine.runbook.types.findings import block, ok
 
 OF_TAG: Final = "drengine-protector-of"
 UNLINKED_TAG: Final = "drengine-unlinked-at"

@@ -38,9 +38,9 @@ from drengine.actions.shapes.retiring import (
     RetiringVersion,
 )
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each, gather
-from drengine.common.ids import part_of_id
 from drengine.common.text import decode_output
 from drengine.common.times import utc_seconds
 from drengine.estate.azure_resources import (

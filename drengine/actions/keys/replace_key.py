@@ -28,11 +28,11 @@ from drengine.common.errors import GuardError
 from drengine.common.gather import each
 from drengine.common.shell import command, new_version_command
 from drengine.common.times import utc_seconds
+from drengine.engine.state.operations import Operation
 from drengine.estate.azure_resources import (
     LARGEST_AES_BITS,
     REPLICATED_MS,
     KeyVersion,
-    Operation,
     expiry_after,
     expiry_text,
 )

@@ -52,9 +52,11 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import AT_ONCE, each, send_each
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.recovery.read_tasks import tasks_in
 from drengine.runbook.types.catalogue import (
     ActionSpec,
@@ -65,7 +67,7 @@ from drengine.runbook.types.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.runbook.types.findings import Findings, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Findings, block, ok, warn
 
 _LOG_DELAY_MS: Final = 20 * 60_000
 """Entries usually reach the activity log within this time. Source: "Log data ingestion time"."""

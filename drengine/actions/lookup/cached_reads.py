@@ -21,7 +21,7 @@ from drengine.azure.ports import (
     Subscription,
     Vaults,
 )
-from drengine.common.ids import group_of, region_key
+from drengine.common.azure_ids import group_of, region_key
 from drengine.estate.consumers.key_users import KeyUsers, ResourceListing
 
 _CACHED_READS: Final = frozenset(

@@ -7,13 +7,14 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from drengine.actions.shapes.placement import MissingVersion
 from drengine.azure.ports import Cloud, HsmData
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
-from drengine.estate.azure_resources import HsmResource, OperationState, RoleAssignment
+from drengine.engine.state.operations import OperationState
+from drengine.estate.azure_resources import HsmResource, RoleAssignment
 from drengine.estate.candidate_hsm import (
     Candidate,
+    MissingVersion,
     Stage,
     administrators_among,
     list_missing_versions,

@@ -8,8 +8,8 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.shapes.hsm_facts import SoftDeletion
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id
 from drengine.common.errors import AzureError
-from drengine.common.ids import group_id, is_same_id, part_of_id
 from drengine.estate.azure_resources import DeletedHsm, HsmTrace
 
 TIMEOUT_SECONDS: Final = 30.0

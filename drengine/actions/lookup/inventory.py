@@ -8,9 +8,9 @@ from typing import Any, Final, cast
 
 from drengine.actions.action import Objects, StepContext
 from drengine.actions.lookup.planned_backup import backup_taken_at
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject, decode
 from drengine.common.errors import InputError, InputFileError
-from drengine.common.ids import region_key
 from drengine.common.times import instant_ms, typed_ms, utc_text
 from drengine.estate.inventory import Inventory
 

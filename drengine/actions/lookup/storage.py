@@ -17,9 +17,9 @@ from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.lookup.target import subscription_of_identity
 from drengine.actions.shapes.restore_facts import FolderListing
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import digest
 from drengine.common.errors import AzureError, Waiting
-from drengine.common.ids import region_key
 from drengine.common.secret import USER_DELEGATION, Secret
 from drengine.common.shell import command
 from drengine.common.times import DAY_MS, HOUR_MS, utc_seconds, utc_text

@@ -13,8 +13,9 @@ from urllib.parse import urlsplit
 
 from drengine.actions.action import StepContext
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import GuardError, HandedOver, InputError
-from drengine.common.ids import RunId, is_same_id
+from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, is_same_time
 from drengine.engine.state.run import StepState

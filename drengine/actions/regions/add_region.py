@@ -40,20 +40,23 @@ from drengine.actions.rules.regions import EXCLUDED_REGIONS, extendable
 from drengine.actions.shapes.region_facts import RegionExtension
 from drengine.actions.shapes.regions import SecondRegion
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
-from drengine.common.ids import region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command, group_option
+from drengine.common.text import format_names
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.run import PROVED_BY_USE, StepStatus
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.estate.azure_resources import REPLICATED_MS, HsmResource, Operation, find_named
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
+from drengine.estate.azure_resources import REPLICATED_MS, HsmResource, find_named
 from drengine.estate.differences.serving import SERVING
 from drengine.estate.hsm.standby import MONTHLY_COST
 from drengine.estate.recovery.missing_resources import Change, Next
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import Finding, Severity, block, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, Severity, block, ok, warn
 from drengine.runbook.types.known_inputs import KnownValues
 
 _AT_ONCE: Final = 4

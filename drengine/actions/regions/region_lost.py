@@ -20,9 +20,9 @@ from drengine.actions.shapes.region_facts import GroupFailover, LostWithRegion
 from drengine.actions.shapes.regions import RegionLoss
 from drengine.actions.sql.fail_over import is_in_sync, is_primary, read_group_in_region
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import region_key
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.consumers.geo_restore import without_geo_backups
 from drengine.estate.differences.serving import serving_regions

@@ -47,22 +47,17 @@ from drengine.actions.lookup.target import (
 )
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, NotAuthorized, Waiting
-from drengine.common.ids import is_same_id, part_of_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command, subscription_option
 from drengine.common.times import SAME_TIME_MS, instant_ms, is_same_time
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.engine.state.records import KEPT_COPY
 from drengine.engine.state.run import WORK_LEFT, Effect, StepState
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, store_tasks, task_id
-from drengine.estate.azure_resources import (
-    DeletedHsm,
-    HsmResource,
-    HsmTrace,
-    Operation,
-    OperationState,
-    OperationStatus,
-)
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, store_tasks
+from drengine.estate.azure_resources import DeletedHsm, HsmResource, HsmTrace
 from drengine.estate.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.runbook.types.catalogue import ActionSpec, Irreversible, Needs, Permissions, Repeat
 from drengine.runbook.types.findings import block, ok, warn

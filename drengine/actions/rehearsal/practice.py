@@ -44,17 +44,16 @@ from drengine.actions.rehearsal.delete_copy import (
     observe_copy,
 )
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import group_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, InputError, UnknownOutcome
-from drengine.common.ids import group_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command
-from drengine.engine.state.tasks import ManualTask, task_id
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import (
     DEFAULT_VALIDITY_SECONDS,
     HsmResource,
-    Operation,
-    OperationState,
-    OperationStatus,
     expiry_after,
     expiry_text,
 )

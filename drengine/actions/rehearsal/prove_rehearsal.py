@@ -21,15 +21,16 @@ from drengine.actions.lookup.target import kid_on
 from drengine.actions.permissions import check_permissions
 from drengine.actions.rehearsal.delete_copy import DELETE_COPY, PURGE_COPY
 from drengine.azure.ports import HsmData
+from drengine.common.azure_ids import group_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_id
+from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import PROVED_BY_USE
 from drengine.estate.azure_resources import key_entry
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.differences.keys import public_digest
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, block, ok, warn
 
 _LIST_INSTANCES: Final = "Microsoft.Sql/managedInstances/read"
 _PER_SECOND: Final = 5

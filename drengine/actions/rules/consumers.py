@@ -18,17 +18,10 @@ from drengine.actions.shapes.consumer_facts import (
 )
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command, group_option
+from drengine.common.text import format_count, format_names
 from drengine.estate.consumers.kinds import DISK_SET, FIRST_TAG, KINDS, OTHER, Switch, kind_of
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    block,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 
 NEW_ADDRESS: Final = "new-address"
 _SOURCE: Final = f"{DOCS}security/fundamentals/encryption-customer-managed-keys-support"

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from drengine.common.text import format_names
 from drengine.common.times import utc_seconds
 from drengine.estate.consumers.auto_heal import latest_deadline_ms
-from drengine.runbook.types.findings import format_names
 
 HEALING_MS: Final = 60 * 60_000
 

@@ -20,6 +20,7 @@ from drengine.actions.shapes.restore_facts import (
 )
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import (
     PRINCIPALS,
@@ -27,8 +28,6 @@ from drengine.runbook.types.findings import (
     Findings,
     block,
     block_plan,
-    format_count,
-    format_names,
     ok,
     warn,
 )

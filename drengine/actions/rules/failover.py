@@ -9,8 +9,9 @@ from drengine.actions.rules.contract import DOCS, SQL_KEYS, Rule, RuleContext, r
 from drengine.actions.rules.placement import permission_findings
 from drengine.actions.shapes.follow_up_facts import GroupToReseed
 from drengine.actions.shapes.region_facts import GroupFailover, LostWithRegion
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import region_key
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.consumers.fail_back import (
     FailBack,
@@ -21,16 +22,7 @@ from drengine.estate.consumers.fail_back import (
     set_primary_command,
 )
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    BRIEF,
-    Finding,
-    Findings,
-    block,
-    block_plan,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import BRIEF, Finding, Findings, block, block_plan, ok, warn
 
 FAILOVER_GROUPS: Final = f"{DOCS}azure-sql/managed-instance/failover-group-sql-mi"
 _EARLIER_FAILOVER: Final = "earlier-failover"

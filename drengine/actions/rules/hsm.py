@@ -22,9 +22,10 @@ from drengine.actions.shapes.hsm_facts import (
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.shapes.restore_facts import FolderListing, TargetKeyNames
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.shell import command, group_option, subscription_option
+from drengine.common.text import format_count
 from drengine.common.times import DAY_MS, instant_ms, utc_seconds
 from drengine.common.traits import Trait
 from drengine.estate.backup_folders import (
@@ -46,7 +47,6 @@ from drengine.runbook.types.findings import (
     all_hold,
     block,
     block_plan,
-    format_count,
     ok,
     warn,
 )

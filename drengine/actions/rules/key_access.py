@@ -15,13 +15,14 @@ from drengine.actions.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.actions.shapes.consumer_facts import AccessRepair, KeyAttributeChange
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.consumers.key_validation import (
     NETWORK_CODES,
     advise_on_failure,
     describe_failure,
 )
 from drengine.estate.differences import fixes
-from drengine.runbook.types.findings import Finding, Findings, block, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 
 _SOURCE: Final = f"{DOCS}azure-sql/database/transparent-data-encryption-byok-overview"
 _RULE: Final = "key-access"

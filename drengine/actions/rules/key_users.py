@@ -9,9 +9,10 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from drengine.actions.shapes.restore_facts import AffectedConsumers, StrandedConsumer
 from drengine.common.canonical_json import JsonObject
+from drengine.common.text import format_names
 from drengine.estate.consumers.key_users import APPLICATION
 from drengine.estate.consumers.named_servers import NAMED_SERVER
-from drengine.runbook.types.findings import Finding, block, format_names, warn
+from drengine.runbook.types.findings import Finding, block, warn
 
 
 def gap_warnings(rule: str, gaps: Iterable[str]) -> Iterator[Finding]:

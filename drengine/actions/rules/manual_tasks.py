@@ -8,15 +8,8 @@ from drengine.actions.rules.contract import Rule, RuleContext, rule_of
 from drengine.actions.rules.inventory import unsigned_warnings
 from drengine.actions.shapes.follow_up_facts import ChangesToMake
 from drengine.common.canonical_json import JsonObject
-from drengine.runbook.types.findings import (
-    BRIEF,
-    Findings,
-    format_count,
-    format_names,
-    ok,
-    reminder,
-    warn,
-)
+from drengine.common.text import format_count, format_names
+from drengine.runbook.types.findings import BRIEF, Findings, ok, reminder, warn
 from drengine.runbook.types.known_inputs import as_names
 
 _PIPELINES: Final = "pipelines"

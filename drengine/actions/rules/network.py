@@ -10,19 +10,10 @@ from drengine.actions.rules.inventory import unsigned_warnings
 from drengine.actions.rules.roles import restriction_text
 from drengine.actions.shapes.network import PlannedNetwork
 from drengine.common.canonical_json import JsonObject
+from drengine.common.text import format_first, format_names
 from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    ANNOUNCES,
-    BRIEF,
-    Finding,
-    Findings,
-    Refusal,
-    format_first,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import ANNOUNCES, BRIEF, Finding, Findings, Refusal, ok, warn
 
 _RULE: Final = "endpoints"
 _PUT_BACK: Final = "resources.put_back"

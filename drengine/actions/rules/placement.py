@@ -9,9 +9,10 @@ from typing import Final
 from drengine.actions.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 from drengine.actions.rules.roles import restriction_warnings
 from drengine.common.addresses import PUBLIC_ADDRESSES, firewall_range
+from drengine.common.azure_ids import GUID
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import GUID
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import utc_seconds
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import (
@@ -21,8 +22,6 @@ from drengine.runbook.types.findings import (
     Refusal,
     block,
     block_plan,
-    format_count,
-    format_names,
     ok,
     warn,
 )

@@ -7,8 +7,8 @@ from typing import Final
 
 from drengine.actions.rules.contract import DOCS, Rule, RuleContext, rule_of
 from drengine.actions.shapes.region_facts import RegionExtension
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import region_key
 from drengine.common.shell import command, group_option
 from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names

@@ -11,8 +11,9 @@ from drengine.actions.shapes.hsm_facts import SourceHsm
 from drengine.common.addresses import hsm_name
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import Findings, block, block_plan, format_names, ok, warn
+from drengine.runbook.types.findings import Findings, block, block_plan, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 

@@ -10,17 +10,10 @@ from drengine.actions.rules.key_users import application_advice, gap_warnings, s
 from drengine.actions.shapes.key_facts import KeyGaps
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command, new_version_command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import expiry_text
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    all_hold,
-    block,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, all_hold, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 _MAX_UNCERTAIN_SHOWN: Final = 20

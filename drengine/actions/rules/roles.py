@@ -7,10 +7,11 @@ from typing import Final
 from drengine.actions.rules.contract import BACKUPS, Rule, RuleContext, rule_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_permissions import DENY_ASSIGNMENT, lock_commands
 from drengine.estate.differences.fixes import removal_command
 from drengine.estate.hsm.roles import BUILT_IN
-from drengine.runbook.types.findings import Finding, Findings, Refusal, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, Findings, Refusal, ok, warn
 
 MAX_ROLES_SHOWN: Final = 20
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.common.traits import Trait
 from drengine.estate.consumers.auto_heal import (
@@ -18,16 +19,7 @@ from drengine.estate.consumers.auto_heal import (
 from drengine.estate.consumers.key_state import NOT_THERE
 from drengine.estate.stopped_consumers import is_stopped, start_command
 from drengine.runbook.types.catalogue import NEW_KEY_VERSION, READ_ROLES
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    Severity,
-    block,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, Severity, block, ok, warn
 from drengine.runbook.types.known_inputs import given_object
 
 _READY: Final = ("ready", "succeeded")

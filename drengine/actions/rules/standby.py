@@ -20,19 +20,11 @@ from drengine.actions.shapes.standby_facts import (
 )
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command, group_option
+from drengine.common.text import format_count, format_names
 from drengine.estate.differences import fixes
 from drengine.estate.hsm.standby import StandbyState
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    block,
-    block_plan,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, block, block_plan, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 _REGION: Final = "region"

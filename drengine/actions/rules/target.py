@@ -15,10 +15,11 @@ from drengine.actions.shapes.hsm_facts import CandidateHsm, HsmToAdopt, TargetHs
 from drengine.common.addresses import hsm_name
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.candidate_hsm import Stage, describe_missing_versions
 from drengine.estate.inventory import HsmEntry
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import Finding, Findings, block, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 INSTEAD_OF_ADOPTING: Final = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from drengine.actions.shapes.groups import PlannedFailover
+from drengine.estate.candidate_hsm import MissingVersion
 
 
 class LeftOutIdentity(TypedDict):
@@ -56,14 +57,6 @@ class AbandonedHsm(TypedDict):
     administrators: list[str]
     run: str
     ended: str
-
-
-class MissingVersion(TypedDict):
-    """A recorded key version that an HSM lacks. `created` is in seconds; null if unknown."""
-
-    name: str
-    version: str
-    created: int | None
 
 
 class PlannedCandidate(TypedDict):

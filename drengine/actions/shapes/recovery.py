@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from drengine.estate.document_shapes import FileInput
+from drengine.runbook.types.runbook import FileInput
 
 
 class EarlierLoss(TypedDict):

@@ -27,11 +27,12 @@ from drengine.actions.lookup.target import key_parts
 from drengine.actions.sql.group_history import INSTANCE_ID
 from drengine.actions.sql.lost_copies import link_command
 from drengine.actions.sql.out_of_service import why_out_of_service
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of, is_same_id
 from drengine.common.shell import command
-from drengine.estate.azure_resources import Database, FailoverGroup, Instance, Operation, Protector
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import Database, FailoverGroup, Instance, Protector
 from drengine.estate.consumers.database_status import is_online
 from drengine.estate.consumers.retention import (
     DEFAULT,

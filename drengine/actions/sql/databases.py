@@ -48,15 +48,18 @@ from drengine.actions.sql.protectors import (
 )
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, Waiting
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, instant_ms, utc_text
 from drengine.common.traits import Trait
-from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.estate.azure_resources import KeyLoss, Operation, OperationState, OperationStatus
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
+from drengine.estate.azure_resources import KeyLoss
 from drengine.estate.complete_inventory import last_read_at
 from drengine.estate.consumers.auto_heal import earliest_deadline_ms, latest_deadline_ms
 from drengine.estate.consumers.database_status import is_inaccessible, is_online
@@ -65,7 +68,7 @@ from drengine.estate.consumers.listeners import LostListener, listener_outputs
 from drengine.estate.recovery.follow_up import ALL_KNOWN, FAILOVER_GROUPS, protect_command
 from drengine.estate.recovery.outcome import LOSSES, Loss
 from drengine.runbook.types.catalogue import ActionSpec, Permissions, Repeat
-from drengine.runbook.types.findings import Finding, block, format_count, format_names, ok, warn
+from drengine.runbook.types.findings import Finding, block, ok, warn
 from drengine.runbook.types.known_inputs import given_object
 
 _LOST_WHEN_LATE: Final = ManualTask(

@@ -25,13 +25,14 @@ from drengine.actions.key_use.instances import PRIMARY, as_instance, short_name
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.sql.protectors import GROUP_INPUT, list_backups_command
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
-from drengine.common.ids import region_key
 from drengine.common.shell import command
 from drengine.common.traits import Trait
-from drengine.estate.azure_resources import FailoverGroup, Operation, OperationState
+from drengine.engine.state.operations import Operation, OperationState
+from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.consumers.geo_restore import without_geo_backups
 from drengine.estate.consumers.missing_keys import member_ids
 from drengine.estate.differences.serving import Replication, judge_replication

@@ -24,9 +24,9 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.rules.drop_copies import KEY_LOSS_LOG_DELAY_MS
 from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.fail_over import is_primary
+from drengine.common.azure_ids import group_of, is_same_id, part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of, is_same_id, part_of_id
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.complete_inventory import last_read_at

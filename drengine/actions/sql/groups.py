@@ -30,18 +30,19 @@ from drengine.actions.shapes.groups import (
     StoppedInstance,
 )
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import AzureError, InputError, NotAuthorized
 from drengine.common.gather import each
-from drengine.common.ids import group_of, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import FailoverGroup, Instance
 from drengine.estate.consumers.key_users import GRAPH, InstanceWithKeys, KeyUsers
 from drengine.estate.inventory import InstanceEntry
 from drengine.estate.session_knowledge import IndexedHsm
 from drengine.estate.stopped_consumers import start_command
 from drengine.runbook.types.catalogue import ActionSpec, Parameter, Repeat
-from drengine.runbook.types.findings import format_names, ok, warn
+from drengine.runbook.types.findings import ok, warn
 from drengine.runbook.types.known_inputs import as_names
 
 _RULE: Final = "users"

@@ -27,12 +27,13 @@ from drengine.actions.sql.validate_keys import validate_protectors
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each, gather
+from drengine.common.text import format_count
 from drengine.engine.state.records import with_excerpts
 from drengine.estate.azure_resources import HsmResource, RoleAssignment
 from drengine.estate.consumers.key_state import NOT_THERE
 from drengine.estate.consumers.key_validation import DENIED_CODES
 from drengine.runbook.types.catalogue import READ_ACCESS, ActionSpec, Needs, Permissions, Repeat
-from drengine.runbook.types.findings import format_count, ok
+from drengine.runbook.types.findings import ok
 
 _AT_ONCE: Final = 16
 

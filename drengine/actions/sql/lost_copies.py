@@ -25,16 +25,16 @@ from drengine.actions.sql.group_history import (
     find_failovers,
     read_views,
 )
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of, is_same_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.azure_resources import Database, FailoverGroup
 from drengine.estate.consumers.database_status import is_inaccessible, is_online, is_out_of_service
 from drengine.estate.differences.serving import Replication, judge_replication
-from drengine.runbook.types.findings import format_names
 
 _LAST_WRITES: Final = "so the secondary may hold the last writes"
 DISCARD_TAG: Final = "drengine-discard-unreplicated-writes"

@@ -35,13 +35,15 @@ from drengine.actions.sql.group_history import find_failovers, former_roles
 from drengine.actions.sql.group_history import recorded_groups as groups_of_inventory
 from drengine.actions.sql.out_of_service import recorded_databases
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.errors import AzureError, GuardError, NotAuthorized
 from drengine.common.gather import each, gather
-from drengine.common.ids import is_same_id, part_of_id
+from drengine.common.ids import task_id
 from drengine.common.shell import command, new_version_command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.engine.state.records import expand_excerpts
-from drengine.engine.state.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask, task_id
+from drengine.engine.state.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import (
     DEFAULT_VALIDITY_SECONDS,
     Consumer,
@@ -56,7 +58,7 @@ from drengine.estate.recovery.follow_up import FAILOVER_GROUPS, protect_command
 from drengine.estate.recovery.missing_resources import Change, Next, join_commands
 from drengine.estate.recovery.outcome import LOSSES, Loss
 from drengine.runbook.types.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import BRIEF, Finding, format_names, ok, warn
+from drengine.runbook.types.findings import BRIEF, Finding, ok, warn
 
 _AT_ONCE: Final = 16
 _LOSS_NAMES: Final = {

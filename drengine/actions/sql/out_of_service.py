@@ -7,7 +7,7 @@ from math import inf
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any
-from drengine.common.ids import is_same_id
+from drengine.common.azure_ids import is_same_id
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import Database
 from drengine.estate.complete_inventory import last_read_at

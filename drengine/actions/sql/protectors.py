@@ -37,19 +37,14 @@ from drengine.actions.lookup.step_instance import (
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, kid_on
 from drengine.actions.lookup.target_keys import read_target_keys
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
-from drengine.common.ids import group_of
 from drengine.common.shell import command
 from drengine.common.times import MINUTE_MS
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.estate.azure_error_codes import look_up_code
-from drengine.estate.azure_resources import (
-    REPLICATED_MS,
-    Operation,
-    OperationState,
-    OperationStatus,
-    Protector,
-)
+from drengine.estate.azure_resources import REPLICATED_MS, Protector
 from drengine.estate.consumers.fail_back import ROLE_MISMATCH
 from drengine.estate.consumers.key_validation import UNTESTED, KeyValidation
 from drengine.runbook.types.catalogue import (

@@ -36,10 +36,13 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.run import LEFT_OUT
-from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask, task_id
-from drengine.estate.azure_resources import Operation, Protector
+from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
+from drengine.estate.azure_resources import Protector
 from drengine.estate.consumers.database_status import (
     NOT_LISTED,
     Availability,
@@ -63,17 +66,7 @@ from drengine.estate.recovery.outcome import (
     format_reseed_suffix,
 )
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import (
-    BRIEF,
-    Finding,
-    Findings,
-    Severity,
-    block,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import BRIEF, Finding, Findings, Severity, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
 from drengine.runbook.types.runbook import RunClass
 

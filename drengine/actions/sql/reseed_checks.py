@@ -16,9 +16,9 @@ from drengine.actions.lookup.target import host_of
 from drengine.actions.rules.drop_copies import LostCopy, Obstacle
 from drengine.actions.sql.group_history import LOG_KEPT_MS
 from drengine.actions.sql.lost_copies import Pair, link_command
+from drengine.common.azure_ids import group_of
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import group_of
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.azure_resources import Database, KeyLoss

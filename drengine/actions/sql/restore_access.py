@@ -19,11 +19,13 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import GuardError, Waiting
 from drengine.common.gather import AT_ONCE, send_each
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.traits import Trait
-from drengine.estate.azure_resources import Operation, RoleAssignment
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
 from drengine.runbook.types.catalogue import Needs, Parameter, Permissions
-from drengine.runbook.types.findings import block, format_count, format_names, ok
+from drengine.runbook.types.findings import block, ok
 from drengine.runbook.types.known_inputs import given_object
 
 _EXTENSION_SECONDS: Final = 90 * 86_400

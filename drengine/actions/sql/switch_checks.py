@@ -29,9 +29,9 @@ from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.sql.prove_databases import dropped_databases
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, part_of_id
 from drengine.common.times import DAY_MS, instant_ms, utc_text
 from drengine.estate.azure_resources import Database, Instance, KeyLoss, KeyVersion, Protector
 from drengine.estate.complete_inventory import kept_resources

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import KeyVersion
 from drengine.estate.differences.keys import why_unusable
-from drengine.runbook.types.findings import format_names
 
 
 @dataclass(frozen=True, slots=True)

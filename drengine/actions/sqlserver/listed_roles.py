@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from drengine.actions.key_use.key_users import without_key_use
 from drengine.azure.ports import HsmData
+from drengine.common.text import format_names
 from drengine.estate.consumers.named_servers import listed_versions, server_principal
 from drengine.estate.differences import fixes
 from drengine.estate.differences.roles import Role
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER, WITHOUT_KEY_USE
 from drengine.estate.inventory import NamedServerEntry
-from drengine.runbook.types.findings import format_names
 
 
 @dataclass(frozen=True, slots=True)

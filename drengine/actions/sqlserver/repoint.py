@@ -19,22 +19,14 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, InputError, Waiting
 from drengine.common.gather import each
 from drengine.common.shell import command
-from drengine.common.text import decode_output
+from drengine.common.text import decode_output, format_count, format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.common.traits import Trait
 from drengine.estate.azure_resources import KeyVersion
 from drengine.estate.consumers.sql_servers import MANAGED_IDENTITY, has_managed_identity
 from drengine.estate.document_shapes import SqlServerInstance, SqlServerInstances
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat, RequestKind
-from drengine.runbook.types.findings import (
-    Finding,
-    Findings,
-    block,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 
 _CLOCK_SKEW_MS: Final = 300_000
 """How much a server's clock may differ from this machine's."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.common.errors import InputError, InputFileError, RunbookError
-from drengine.common.text import UnknownEncoding, decode_text
+from drengine.common.text import UnknownEncoding, decode_text, format_names
 from drengine.estate.consumers.sql_servers import (
     MANAGED_IDENTITY,
     PRIMARY,
@@ -21,7 +21,6 @@ from drengine.estate.consumers.sql_servers import (
 )
 from drengine.estate.document_shapes import SqlServerInstance, SqlServerInstances
 from drengine.runbook.types.catalogue import Parameter
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.yaml import parse_yaml
 
 _EXAMPLE: Final = (

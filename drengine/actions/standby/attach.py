@@ -32,7 +32,8 @@ from drengine.actions.standby.refresh import standby_users
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import GuardError
 from drengine.common.gather import gather
-from drengine.estate.azure_resources import HsmResource, Operation
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import HsmResource
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.standby import OF_TAG, STATE_TAG, StandbyState, standby_of

@@ -16,19 +16,13 @@ from drengine.actions.hsm.prove_restore import KEYS, ProveKeys
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.target import target_hsm, used_keys
 from drengine.actions.shapes.standby_facts import CatchUp
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.standby import Standby, standby_of
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import (
-    Finding,
-    block_plan,
-    format_count,
-    format_names,
-    ok,
-    warn,
-)
+from drengine.runbook.types.findings import Finding, block_plan, ok, warn
 
 VersionIds = Collection[tuple[str, str]]
 """Key versions, each by name and version."""

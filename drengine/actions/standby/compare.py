@@ -22,12 +22,14 @@ from drengine.actions.shapes.standby import OldStandby
 from drengine.actions.standby.attach import is_attached, observe_old_standby
 from drengine.actions.standby.mark import tag_command
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms
-from drengine.engine.state.tasks import CHECK_BEFORE_DELETION, ManualTask, task_id
+from drengine.engine.state.tasks import CHECK_BEFORE_DELETION, ManualTask
 from drengine.estate.azure_resources import HsmResource, HsmTrace, find_named
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.hsm.lineage import lineage_of
@@ -45,7 +47,7 @@ from drengine.estate.recovery.follow_up import protect_command
 from drengine.estate.recovery.missing_resources import Change, Next
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import format_names, ok
+from drengine.runbook.types.findings import ok
 from drengine.runbook.types.known_inputs import KnownValues
 
 _TEAM: Final = "HSM administrator"

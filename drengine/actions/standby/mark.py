@@ -32,13 +32,15 @@ from drengine.actions.regions.region_lost import check_hsm_responds
 from drengine.actions.shapes.standby import PlannedStandby
 from drengine.actions.shapes.standby_facts import StandbyPlace, TakeoverStandby
 from drengine.actions.task_outputs import task_outputs
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, InputError
-from drengine.common.ids import region_key
+from drengine.common.ids import task_id
 from drengine.common.shell import command, subscription_option
 from drengine.common.times import instant_ms, utc_seconds
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask, task_id
-from drengine.estate.azure_resources import HsmResource, Operation, find_named
+from drengine.engine.state.operations import Operation
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
+from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.consumers.kinds import kind_of, lacks_hsm_in_region
 from drengine.estate.hsm.lineage import PREDECESSOR_TAG, lineage_of, predecessor_tag

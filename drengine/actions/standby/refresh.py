@@ -56,16 +56,11 @@ from drengine.actions.standby.mark import is_catch_up
 from drengine.common.canonical_json import JsonObject, digest
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each, gather
+from drengine.common.text import format_count, format_names
 from drengine.common.times import HOUR_MS, instant_ms, utc_seconds, utc_text
+from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.engine.state.run import NOT_NEEDED, StepStatus
-from drengine.estate.azure_resources import (
-    HsmResource,
-    HsmTrace,
-    KeyVersion,
-    Operation,
-    OperationStatus,
-    key_entry,
-)
+from drengine.estate.azure_resources import HsmResource, HsmTrace, KeyVersion, key_entry
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import SWITCHED, as_consumer
@@ -75,7 +70,7 @@ from drengine.estate.differences.roles import Role
 from drengine.estate.hsm.standby import Standby, StandbyState, standby_of
 from drengine.estate.inventory import Inventory, KeyEntry
 from drengine.runbook.types.catalogue import Irreversible, Needs, Parameter
-from drengine.runbook.types.findings import block, format_count, format_names, ok
+from drengine.runbook.types.findings import block, ok
 
 _BACKUP: Final = "standby.backup"
 _REFRESH: Final = "standby.refresh"

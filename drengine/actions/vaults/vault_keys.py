@@ -32,11 +32,13 @@ from drengine.actions.vaults.vault_pair import (
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.shell import command, expires_option, operations_option
+from drengine.common.text import format_count
 from drengine.common.times import utc_seconds
-from drengine.estate.azure_resources import KeyVersion, Operation, Vault, expiry_after, expiry_text
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import KeyVersion, Vault, expiry_after, expiry_text
 from drengine.estate.hsm.key_properties import KeyProperties, find_changes, properties_of
 from drengine.runbook.types.catalogue import Needs, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import block, format_count, ok
+from drengine.runbook.types.findings import block, ok
 
 _CONFLICT: Final = 409
 _USE_NEW_NAME: Final = (

@@ -42,10 +42,12 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import GuardError
 from drengine.common.gather import each, gather
 from drengine.common.shell import command
-from drengine.estate.azure_resources import Operation, Protector, Vault
+from drengine.common.text import format_count
+from drengine.engine.state.operations import Operation
+from drengine.estate.azure_resources import Protector, Vault
 from drengine.estate.consumers.database_status import NOT_LISTED, is_online
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
-from drengine.runbook.types.findings import block, format_count, ok
+from drengine.runbook.types.findings import block, ok
 
 
 class LinkVaultKeys(PairAction):

@@ -29,9 +29,9 @@ from drengine.actions.shapes.vaults import (
     VaultGroupMember,
 )
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError, GuardError, InputError
 from drengine.common.gather import each, gather
-from drengine.common.ids import region_key
 from drengine.estate.azure_resources import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersion, Vault
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.key_properties import (

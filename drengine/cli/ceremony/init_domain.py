@@ -21,8 +21,10 @@ from drengine.common.addresses import hsm_name
 from drengine.common.errors import AzureError, GuardError, QuorumError, StepFailed
 from drengine.common.shell import command
 from drengine.common.times import utc_seconds
-from drengine.engine.core.retry import poll_delay_ms, status_after_failed_poll
-from drengine.estate.azure_resources import HsmResource, OperationState
+from drengine.driver.azure_failures import status_after_failed_poll
+from drengine.engine.core.retry import poll_delay_ms
+from drengine.engine.state.operations import OperationState
+from drengine.estate.azure_resources import HsmResource
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     from drengine.azure.cloud import AzureCloud
     from drengine.azure.ports import AuthKind
     from drengine.ceremony.documents.domain import SecurityDomain
-    from drengine.estate.azure_resources import Operation
+    from drengine.engine.state.operations import Operation
 
 _ACTIVATION_TIMEOUT_MS: Final = 20 * 60_000
 _MAX_CERTIFICATE_BYTES: Final = 64 * 1024

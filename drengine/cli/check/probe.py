@@ -8,13 +8,13 @@ from drengine.cli import output
 from drengine.cli.evidence.ready import TO_DO
 from drengine.cli.terminal import Terminal
 from drengine.common.errors import UnknownOutcome
+from drengine.common.text import format_names
 from drengine.common.times import utc_seconds
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.options import KitOptions
 from drengine.protect.probe.run import run_probe
 from drengine.protect.probe.state import KeyStatus
-from drengine.runbook.types.findings import format_names
 
 _MARKS_AND_EXIT_CODES: Final = {
     KeyStatus.USABLE: ("✓", 0),

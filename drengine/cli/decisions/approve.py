@@ -29,9 +29,9 @@ from drengine.cli.kit.options import kit_options
 from drengine.cli.options import auth_option, option_ms, options, reason_option
 from drengine.cli.runs.arguments import complete_run, find_step
 from drengine.common.shell import command
+from drengine.common.text import format_count
 from drengine.engine.journal.store import JournalStore
 from drengine.host.home import Home
-from drengine.runbook.types.findings import format_count
 from drengine.runs.decisions.approve import VALID_MS, GateAnswer, check_answer, decide
 from drengine.runs.decisions.offline import RequestFile, long_lists
 from drengine.runs.decisions.question import StepQuestion, read_question

@@ -7,9 +7,8 @@ from collections.abc import Iterable, Iterator
 import click
 
 from drengine.cli import output
-from drengine.common.text import one_line
+from drengine.common.text import format_count, one_line
 from drengine.engine.state.run import SECOND_PERSON
-from drengine.runbook.types.findings import format_count
 from drengine.runs.decisions.offline import RequestFile
 from drengine.runs.decisions.question import request_lines
 

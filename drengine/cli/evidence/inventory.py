@@ -13,12 +13,12 @@ from drengine.cli import output
 from drengine.cli.options import auth_option
 from drengine.cli.output import output_option
 from drengine.cli.terminal import Terminal
+from drengine.common.text import format_names
 from drengine.estate.inventory import ConsumerEntry
 from drengine.host.estate_tenant import follow_hsm
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.options import KitOptions
-from drengine.runbook.types.findings import format_names
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from drengine.cli import output
 from drengine.cli.terminal import Terminal
-from drengine.common.text import one_line
+from drengine.common.text import format_count, format_names, one_line
 from drengine.host.estate_tenant import follow_hsm
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.options import KitOptions
-from drengine.runbook.types.findings import format_count, format_names
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -16,14 +16,13 @@ from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
 from drengine.common.errors import VerificationError
 from drengine.common.shell import command
-from drengine.common.text import one_line
+from drengine.common.text import format_count, one_line
 from drengine.estate.recovery.outcome import qualify_verdict
-from drengine.evidence.text import protection_sentence
+from drengine.evidence.protection_text import protection_sentence
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.host.store import find_run
 from drengine.kit.options import KitOptions
-from drengine.runbook.types.findings import format_count
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -13,12 +13,11 @@ import click
 from drengine.cli import output
 from drengine.cli.output import output_option
 from drengine.common.shell import command
-from drengine.common.text import one_line, spell_ms
+from drengine.common.text import format_count, one_line, spell_ms
 from drengine.fleet.board import Board, read_board
 from drengine.fleet.open import NO_WORKER, open_fleet
 from drengine.host.home import Home
 from drengine.runbook.expressions.in_words import role_in_words
-from drengine.runbook.types.findings import format_count
 from drengine.runs.drive.fleet_holds import ADVICE
 from drengine.runs.history.home_runs import routine_summary
 from drengine.runs.status.summary import Overview, RunSummary

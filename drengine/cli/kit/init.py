@@ -21,11 +21,11 @@ from drengine.cli.terminal import Terminal
 from drengine.common.addresses import hsm_name
 from drengine.common.errors import UsageError
 from drengine.common.shell import command
+from drengine.common.text import format_count
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.identity import read_identity
 from drengine.protect.init.request import InitOutcome, InitQuestion, InitRequest, Setup
-from drengine.runbook.types.findings import format_count
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind

@@ -46,13 +46,12 @@ from drengine.common.files import read_file, readable_path, typed_path
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.common.system import discard_input, has_input
-from drengine.common.text import one_line
+from drengine.common.text import format_count, one_line
 from drengine.driver.environment import Listener
 from drengine.engine.state.records import Record, RecordType
 from drengine.engine.state.run import RunState
 from drengine.host.home import Home
 from drengine.kit.run_link import exchange_folder
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.plan import Plan
 from drengine.runs.decisions.approve import GateAnswer, decide
 from drengine.runs.decisions.deliver import is_ceremony_result, submit_delivery

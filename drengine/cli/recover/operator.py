@@ -40,7 +40,7 @@ from drengine.common.errors import DrError, GuardError, InputError
 from drengine.common.files import missing_path_hint, typed_path
 from drengine.common.ids import RunId
 from drengine.common.shell import command
-from drengine.common.text import one_line, strip_quotes
+from drengine.common.text import format_names, one_line, strip_quotes
 from drengine.engine.core.commands import StopReason
 from drengine.engine.state.run import TO_KIT, RunState
 from drengine.estate.azure_resources import HsmResource
@@ -64,7 +64,6 @@ from drengine.recover.planner.plan_request import Recovery
 from drengine.recover.planner.questions import InputQuestion
 from drengine.recover.planner.reader import AzureReader, EarlierReads
 from drengine.recover.planner.resolve_inputs import InputResolver
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.copy_folder import check_copy_folder

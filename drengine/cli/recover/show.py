@@ -16,10 +16,11 @@ from drengine.actions.rules.sql import INACCESSIBLE
 from drengine.cli import output
 from drengine.cli.runs.write_plan import estimate_key_back, plan_warnings, show_host_commands
 from drengine.cli.terminal import command_arguments
+from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import DrError
-from drengine.common.ids import RunId, is_same_id
+from drengine.common.ids import RunId
 from drengine.common.shell import command
-from drengine.common.text import one_line, shorten
+from drengine.common.text import format_count, format_names, one_line, shorten
 from drengine.common.times import DAY_MS, instant_ms, utc_seconds
 from drengine.engine.journal.store import JournalStore
 from drengine.estate.consumers.geo_restore import describe_lost_instances
@@ -39,7 +40,6 @@ from drengine.recover.planner.needed_people import needs_second_person, people_f
 from drengine.recover.planner.options import PROTECT, TAKE_OVER, TRIAGE
 from drengine.recover.planner.plan_request import Recovery
 from drengine.recover.planner.time_of_loss import describe_contradiction
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.people_times import ASSUMPTION
 from drengine.runs.drive.drive import DriveResult
 from drengine.runs.history.protection import Protection

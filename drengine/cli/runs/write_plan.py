@@ -26,7 +26,7 @@ from drengine.common.canonical_json import Json, JsonObject, canonical
 from drengine.common.errors import InputError
 from drengine.common.files import replace_file
 from drengine.common.shell import command
-from drengine.common.text import one_line, shorten, spell_ms
+from drengine.common.text import format_names, one_line, shorten, spell_ms
 from drengine.common.times import utc_seconds
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.estate.signed_estate import KIT
@@ -39,7 +39,7 @@ from drengine.runbook.durations import format_duration
 from drengine.runbook.inputs import with_own_names
 from drengine.runbook.planning.production_changes import PRODUCTION, production_warning
 from drengine.runbook.planning.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
-from drengine.runbook.types.findings import Finding, Findings, Refusal, format_names
+from drengine.runbook.types.findings import Finding, Findings, Refusal
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.plan_summary import (
     PlannedCommand,

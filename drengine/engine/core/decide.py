@@ -40,7 +40,7 @@ from drengine.engine.core.optional_commands import abandon_record
 from drengine.engine.core.retry import (
     SERVER_ERROR_MS,
     current_outage,
-    error_body,
+    error_with_hint,
     next_attempt_ms,
     resolve_hint,
     resume_hint,
@@ -350,7 +350,7 @@ def _decide_pending(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
             return _NOTHING
         return _begin_step(run, step, step_state)
     except DrError as error:
-        return _record(step, RecordType.STEP_FAILED, error=error_body(error, run.state.run))
+        return _record(step, RecordType.STEP_FAILED, error=error_with_hint(error, run.state.run))
 
 
 def _why_run_ends(state: RunState) -> str:

@@ -26,6 +26,7 @@ from drengine.engine.core.lifecycle import (
     next_step_status,
 )
 from drengine.engine.state.first_record import as_first_record
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.records import (
     ADDED_OUTPUTS,
     KIT_VERSION,
@@ -51,7 +52,6 @@ from drengine.engine.state.run import (
     UnverifiedMark,
     unverified_operator,
 )
-from drengine.estate.azure_resources import Operation
 from drengine.runbook.types.findings import warnings_of
 from drengine.runbook.types.runbook import RunClass
 

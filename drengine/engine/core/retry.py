@@ -11,20 +11,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject
-from drengine.common.errors import AzureError, DrError, NotAuthorized
+from drengine.common.errors import DrError
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.common.traits import COMMANDS, TRAITS
 from drengine.engine.core.overrides import missing_outputs
 from drengine.engine.state.run import RunState, StepState, StepStatus, UndoStatus
-from drengine.estate.azure_error_codes import (
-    NEW_ROLE_MS,
-    OTHER_OPERATION_MS,
-    SERVICE_CODES,
-    UNREACHABLE_MS,
-    look_up_code,
-)
-from drengine.estate.azure_resources import OperationState, OperationStatus, is_by_policy
 from drengine.runbook.needed_outputs import resolve_advice
 from drengine.runbook.types.catalogue import ActionSpec
 from drengine.runbook.types.findings import Findings
@@ -37,19 +29,13 @@ _BRIEF_POLL_MS: Final = 3_000
 """This leaves a margin, because a poll that comes too early costs a whole `Retry-After`."""
 
 _SHORTEST_WAIT_MS: Final = 2_000
-_USUAL_WAIT_MS: Final = 10_000
+USUAL_WAIT_MS: Final = 10_000
 _AGE_DIVISOR: Final = 50
 """The end of an operation is noticed late by at most 2 % of its duration."""
 
 _LONGEST_BACKOFF_MS: Final = 60_000
 _RECORDING_MARGIN_MS: Final = 30_000
 """A failure is recorded a little after it occurred, and an outage's time limit may end between."""
-
-_FORBIDDEN: Final = 403
-_REQUEST_TIMEOUT: Final = 408
-_CONFLICT: Final = 409
-_TOO_MANY_REQUESTS: Final = 429
-_FIRST_SERVER_ERROR: Final = 500
 
 MAX_RETRY_AFTER_MS: Final = 3_600_000
 """The longest delay before a retry, whatever the error asks for.
@@ -82,20 +68,8 @@ def poll_delay_ms(age_ms: int, longest_ms: int, retry_after_ms: int | None = Non
     """
     if retry_after_ms:
         return retry_after_ms
-    limit_ms = max(_USUAL_WAIT_MS, longest_ms)
+    limit_ms = max(USUAL_WAIT_MS, longest_ms)
     return max(_SHORTEST_WAIT_MS, min(age_ms // _AGE_DIVISOR, limit_ms))
-
-
-def status_after_failed_poll(error: DrError) -> OperationStatus:
-    """Return the status to assume after a poll failed with a transient error: still running."""
-    wait_ms = None
-    if isinstance(error, AzureError):
-        # A throttling service gets more time than it asks for, since each poll also adds a record.
-        if error.retry_after_seconds:
-            wait_ms = max(round(1000 * error.retry_after_seconds), _USUAL_WAIT_MS)
-        elif error.status == _TOO_MANY_REQUESTS:
-            wait_ms = _USUAL_WAIT_MS
-    return OperationStatus(OperationState.RUNNING, error.message, retry_after_ms=wait_ms)
 
 
 def waited_ms(since_ms: int, opened_ms: int, now_ms: int) -> int:
@@ -152,7 +126,7 @@ def next_attempt_ms(policy: RetryPolicy, step: StepState, *, backs_off: bool = F
     if "patience_ms" in error:
         if current_outage(step) is None:
             return None
-        wait_ms = max(_USUAL_WAIT_MS, backoff_ms(step) if backs_off else 0)
+        wait_ms = max(USUAL_WAIT_MS, backoff_ms(step) if backs_off else 0)
     elif error.get("transient") and step.failures < policy.attempts:
         doublings = max(step.failures - 1, 0)
         wait_ms = min(policy.first_wait_ms * (1 << doublings), policy.max_wait_ms)
@@ -198,22 +172,10 @@ def current_outage(step: StepState) -> StepOutage | None:
 SERVER_ERROR_MS: Final = 20 * 60_000
 """How long a service is retried that responds with a server error."""
 
-_DENIAL_CODES: Final = frozenset(
-    {"AuthorizationFailed", "ScopeLocked", "ReadOnlyDisabledSubscription"}
-)
-"""Errors that concern one resource or subscription, and say nothing about the others."""
-
 
 def resume_hint(run: RunId, advice: str = "") -> str:
     """Return the advice, or else the general hint for any failure."""
     return advice or command("Remove the cause, then: drengine resume {}", root_of(run))
-
-
-def code_hint(run: RunId, code: str) -> str:
-    """Return the remedy for one of Azure's error codes, if it has one, and how to continue."""
-    if code in SERVICE_CODES:
-        return f"{SERVICE_CODES[code].remedy} {resume_hint(run)}"
-    return resume_hint(run)
 
 
 def findings_hint(run: RunId, findings: Findings) -> str:
@@ -226,53 +188,6 @@ def resolve_hint(runbook: Runbook, state: RunState, step: Step) -> str:
     """Return the hint for a request whose outcome is unknown."""
     commands = resolve_advice(state.run, step.id, missing_outputs(runbook, state, step))
     return f"Check in Azure, then:\n{commands}"
-
-
-def patience_field(code: str, status: int = 0, *, transient: bool = False) -> dict[str, int]:
-    """Return the error's `patience_ms` field; empty if its retries are counted instead.
-
-    Some failures end only when another operation finishes, a new role has propagated or the network
-    is back. Those are retried every ten seconds for a limited time, not a limited number of times.
-
-    Parameters:
-        transient: whether the service's adapter classifies the failure as transient.
-    """
-    if retry_ms := look_up_code(code).retry_ms:
-        return {"patience_ms": retry_ms}
-    if not transient:
-        return {}
-    if status in (_CONFLICT, _TOO_MANY_REQUESTS):
-        return {"patience_ms": OTHER_OPERATION_MS}
-    if not status:  # there was no response
-        return {"patience_ms": UNREACHABLE_MS}
-    if status == _REQUEST_TIMEOUT or status >= _FIRST_SERVER_ERROR:
-        return {"patience_ms": SERVER_ERROR_MS}
-    return {}
-
-
-def new_role_patience(
-    error: DrError, step: StepState, changed_ms: int | None, now_ms: int
-) -> dict[str, Any]:
-    """Return the error fields that retry a 403 while a role that the run changed propagates.
-
-    The result is empty for any other error, and once the change is 12 minutes old. Any other 403
-    is final: waiting does not grant a role. That includes Resource Manager's, because no step
-    changes the operator's Azure roles.
-
-    Parameters:
-        changed_ms: when the run last changed a role; None if it has not.
-    """
-    if not isinstance(error, NotAuthorized) or error.status != _FORBIDDEN:
-        return {}
-    if error.service_code in _DENIAL_CODES or is_by_policy(error.message):
-        return {}
-    if changed_ms is None:
-        return {}
-    until_ms = changed_ms + NEW_ROLE_MS
-    if now_ms >= until_ms:
-        return {}
-    since_ms = now_ms if step.outage_since_ms is None else step.outage_since_ms
-    return {"transient": True, "patience_ms": until_ms - since_ms}
 
 
 def trait_fields(traits: Iterable[str], commands: Iterable[str] = ()) -> dict[str, list[str]]:
@@ -288,31 +203,10 @@ def findings_error(error: DrError, findings: Findings) -> dict[str, Any]:
     return {**error.to_json(), **trait_fields(traits)}
 
 
-def error_body(error: DrError, run: RunId) -> dict[str, Any]:
-    """Return an error as the journal stores it, with the fields that the retry policy needs.
+def error_with_hint(error: DrError, run: RunId) -> dict[str, Any]:
+    """Return an error as the journal stores it.
 
     It always has a hint, because every error that can stop a run must tell the operator what to do.
     """
     body: dict[str, Any] = {**error.to_json(), "hint": resume_hint(run, error.hint)}
-    body |= trait_fields(error.traits, error.commands)
-    if isinstance(error, AzureError):
-        body["hint"] = error.hint or code_hint(run, error.service_code)
-        body["transient"] = error.transient or look_up_code(error.service_code).is_temporary
-        body |= patience_field(error.service_code, error.status, transient=error.transient)
-        if error.patience_seconds is not None:
-            body["patience_ms"] = int(error.patience_seconds * 1000)
-        body["status"] = error.status
-        body["service_code"] = error.service_code
-        if error.retry_after_seconds is not None:
-            body["retry_after_ms"] = int(error.retry_after_seconds * 1000)
-    return body
-
-
-def is_denied(state: RunState) -> bool:
-    """Whether a run failed only because it is not permitted to change its resource.
-
-    Every failed step must have met a missing permission, a resource lock or a disabled
-    subscription.
-    """
-    failed_steps = [step for step in state.steps.values() if step.status is StepStatus.FAILED]
-    return bool(failed_steps) and all(step.last_code in _DENIAL_CODES for step in failed_steps)
+    return body | trait_fields(error.traits, error.commands)

@@ -12,6 +12,7 @@ from typing import NotRequired, TypedDict, cast
 from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import RunId
 from drengine.engine.state.records import Record
+from drengine.runbook.types.plan import RecordedCloud
 from drengine.runbook.types.plan_summary import PlannedObjectives
 
 _WithRunClass = TypedDict("_WithRunClass", {"class": str})  # `class` is a keyword
@@ -84,18 +85,6 @@ class RecordedRunbook(TypedDict):
 
     name: str
     sha256: str
-
-
-class RecordedCloud(TypedDict):
-    """A stored `CloudIdentity`, which describes the members."""
-
-    name: str
-    tenant: str
-    subscription: str
-    principal: str
-    hsm_suffix: str
-    storage_suffix: str
-    lab: bool
 
 
 class ToolFacts(TypedDict, total=False):

@@ -11,8 +11,8 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.engine.state.first_record import FirstRecord, RecordedOperator
+from drengine.engine.state.operations import Operation
 from drengine.engine.state.records import Head
-from drengine.estate.azure_resources import Operation
 from drengine.runbook.types.catalogue import RequestKind
 from drengine.runbook.types.runbook import RunClass
 

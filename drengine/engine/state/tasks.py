@@ -139,18 +139,6 @@ class ManualTask:
         return cls(**members)
 
 
-def task_id(name: str, *subjects: object) -> str:
-    """Return the id of a manual task. A closure applies to every task of an incident with that id.
-
-    Parameters:
-        name: what kind of work it is, such as `start-instance`. Never change a released name.
-        subjects: the values that make it a different task, such as a resource id. A task about a
-            failure names its run, so that the next failure is a new task.
-    """
-    identity = "\n".join(str(subject).lower() for subject in subjects)
-    return f"{name}-{sha256_hex(identity.encode())[:12]}"
-
-
 def task_key(sentence: str) -> str:
     """Return the short hash of a manual task's sentence, which is its key in `TASK_KINDS`."""
     return sha256_hex(sentence.encode())[:12]

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.common.canonical_json import Json
+from drengine.common.text import format_count
 from drengine.common.times import instant_ms, utc_text
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.runbook import Gate
 
 END_OF_TIME_MS: Final = 2**62

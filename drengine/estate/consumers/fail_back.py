@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from drengine.common.ids import group_of
+from drengine.common.azure_ids import group_of
 from drengine.common.shell import command
 from drengine.common.text import one_line
 from drengine.common.times import instant_ms

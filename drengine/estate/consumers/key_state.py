@@ -13,10 +13,10 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.common.addresses import NamedHsm
+from drengine.common.text import format_count, format_names
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_validation import KeyValidation, describe_failure
 from drengine.estate.stopped_consumers import is_stopped
-from drengine.runbook.types.findings import format_count, format_names
 
 DISABLED: Final = "is disabled"
 EXPIRED: Final = "has expired"

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.common.text import format_names
 from drengine.estate.azure_error_codes import KeyObstacle, list_codes_proving, look_up_code
-from drengine.runbook.types.findings import format_names
 
 _VALIDATE_ACTION: Final = "Microsoft.Sql/managedInstances/validateAzureKeyVaultEncryptionKey/action"
 

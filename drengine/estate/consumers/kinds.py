@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, Final, cast
 
 from drengine.common import shell
-from drengine.common.ids import part_of_id
+from drengine.common.azure_ids import part_of_id
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.inventory import ConsumerEntry
 

@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from drengine.common.text import format_names
 from drengine.estate.consumers.sql_servers import parse_servers
 from drengine.estate.document_shapes import SqlServerInstance
 from drengine.estate.inventory import NamedServerEntry
-from drengine.runbook.types.findings import format_names
 
 NAMED_SERVER: Final = "SQL Server"
 """The kind of such a consumer, as messages have it."""

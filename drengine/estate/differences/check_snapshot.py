@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Any, Final
 
 from drengine.common.addresses import NamedHsm, hsm_name
-from drengine.common.ids import part_of_id
+from drengine.common.azure_ids import part_of_id
 from drengine.estate.complete_inventory import kept_resources
 from drengine.estate.consumers.key_users import principal_gaps_of
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.common.addresses import NamedHsm
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 from drengine.common.times import instant_ms, is_same_time
 from drengine.estate.complete_inventory import is_kept, kept_resources
 from drengine.estate.differences import fixes

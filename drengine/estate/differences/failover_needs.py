@@ -11,11 +11,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.common.ids import group_of, is_same_id, part_of_id, region_key
+from drengine.common.azure_ids import group_of, is_same_id, part_of_id, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.differences.serving import serving_regions
 from drengine.estate.inventory import IdentityEntry, Inventory, ResourceEntry, objects_in
-from drengine.runbook.types.findings import Finding, Severity, format_names, warn
+from drengine.runbook.types.findings import Finding, Severity, warn
 
 RULE: Final = "region-needs"
 REGIONAL: Final = "Regional"

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from drengine.common.ids import group_of
+from drengine.common.azure_ids import group_of
 from drengine.common.shell import AZ_KEY_OPERATIONS, command
 from drengine.common.times import utc_seconds
 from drengine.estate.azure_resources import DEFAULT_VALIDITY_SECONDS

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, cast
 
 from drengine.common.addresses import NamedHsm
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time
 from drengine.estate.differences import fixes
 from drengine.estate.differences.check_snapshot import MISSING, Loss, batch_of
@@ -29,7 +30,6 @@ from drengine.estate.differences.records import Kind
 from drengine.estate.differences.roles import Role, compare_roles
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.estate.inventory import Inventory, LostEntry, objects_in
-from drengine.runbook.types.findings import format_names
 
 _SERVED_BEFORE: Final = "served_before"
 """A member of a check's input `previous_inventory`. No new inventory inherits it."""

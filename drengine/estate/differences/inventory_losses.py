@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.common.addresses import NamedHsm
+from drengine.common.text import format_names
 from drengine.common.times import DAY_MS, instant_ms
 from drengine.estate.backup_folders import folder_time_ms, recorded_container, recorded_folders
 from drengine.estate.consumers.key_state import DISABLED, EXPIRED, NOT_VALID_YET
@@ -37,7 +38,6 @@ from drengine.estate.inventory import (
     RoleEntry,
     objects_in,
 )
-from drengine.runbook.types.findings import format_names
 
 OTHER_MATERIAL: Final = "has another public key"
 LACKS_OPERATIONS: Final = "doesn't allow "

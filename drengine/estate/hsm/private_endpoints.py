@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_address, ip_network
 from typing import Any, Final, cast
 
-from drengine.common.ids import group_of, name_for_hsm, part_of_id, region_key
+from drengine.common.azure_ids import group_of, name_for_hsm, part_of_id, region_key
+from drengine.common.canonical_json import Fact
 from drengine.common.shell import command
-from drengine.estate.azure_resources import Fact
 from drengine.estate.inventory import EndpointEntry
 
 GROUP_ID: Final = "managedhsm"

@@ -8,7 +8,7 @@ directory has the journals of its runs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 
@@ -128,3 +128,14 @@ def advise_signature(hsm: str) -> str:
     """Return how an owner makes an HSM the production HSM. It ends with a command."""
     setting = f"An owner sets 'hsm' in drengine.yaml to the resource id of {hsm}"
     return f"{setting}, and runs: drengine init"
+
+
+def overtakes(recovered_hsm: str, open_hsms: Sequence[str]) -> bool:
+    """Return whether a later, finished recovery of an HSM makes an open recovery needless.
+
+    The index asks this about journals, and the daily check about the kit's signed outcomes.
+
+    Parameters:
+        open_hsms: the lost and the new HSM of the open recovery.
+    """
+    return recovered_hsm in open_hsms

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
-from drengine.common.ids import part_of_id
+from drengine.common.azure_ids import part_of_id
 from drengine.estate.inventory import ExtensionMember
 
 _GUID: Final = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"

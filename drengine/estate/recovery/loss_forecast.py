@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
+from drengine.common.text import format_count, format_names
 from drengine.common.times import minutes
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.people_times import PeopleTime
 
 DELETED: Final = "deleted"

@@ -7,10 +7,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
-from drengine.common.text import one_line
+from drengine.common.text import format_count, one_line
 from drengine.estate.consumers.key_state import HasKey, format_key_count
 from drengine.estate.consumers.key_users import with_remedy
-from drengine.runbook.types.findings import format_count
 
 LOSSES: Final = "losses"
 """In a step's evidence: rows with `kind` (a `Loss`) and `name`."""

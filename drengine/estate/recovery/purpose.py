@@ -10,11 +10,11 @@ from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Final
 
+from drengine.common.json_values import mapping, text, texts
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.run import RunState, StepStatus
 from drengine.estate.consumers.listeners import WORKING_GROUPS
 from drengine.estate.recovery.earlier_plans import STEP_ACTIONS
-from drengine.evidence.facts.json_fields import mapping, text, texts
 
 CREATES_HSM: Final = ("hsm.create", "hsm.adopt")
 UPLOADS_DOMAIN: Final = ("securitydomain.upload",)

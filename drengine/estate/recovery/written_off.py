@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
+from drengine.common.text import format_names
 from drengine.engine.state.records import Record, RecordType
 from drengine.engine.state.run import RunState
-from drengine.runbook.types.findings import Finding, format_names, warn
+from drengine.runbook.types.findings import Finding, warn
 from drengine.runbook.types.runbook import Step
 
 _RULE: Final = "returned"

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.common.errors import DrError
+from drengine.common.json_values import mapping, objects, text, texts
 from drengine.common.times import SKEW_MS, utc_seconds
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.notes import NOTED
@@ -41,7 +42,6 @@ from drengine.evidence.bundle.layout import (
 from drengine.evidence.bundle.merkle import MerkleTree
 from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
 from drengine.evidence.bundle.verify_order import ORDER_RECORDS, GateOrder
-from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of
 from drengine.evidence.text import duration
 from drengine.kit.format.chain import judge_in_version, version_label, why_not_next

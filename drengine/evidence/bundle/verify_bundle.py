@@ -19,6 +19,7 @@ from typing import Any, Final
 from drengine.common.canonical_json import digest, parse_canonical, parse_line, sha256_hex
 from drengine.common.files import read_bounded
 from drengine.common.installation import template_folder
+from drengine.common.json_values import mapping, objects
 from drengine.engine.journal.verify import Problem
 from drengine.engine.trust.approvers import TrustedPublicKey
 from drengine.engine.trust.check_approval import why_not_sealed, why_revoked
@@ -65,7 +66,6 @@ from drengine.evidence.bundle.seal import (
 from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
 from drengine.evidence.bundle.verify_timestamps import StampCheck
-from drengine.evidence.facts.json_fields import mapping, objects
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.render import README, bundle_readme, reports_beside
 from drengine.evidence.text import utc

@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from drengine.common.json_values import text, texts
 from drengine.common.times import SKEW_MS
 from drengine.engine.core.gates import nearest_gates
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.records import KIT_VERSION, Record
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import CheckedGates
-from drengine.evidence.facts.json_fields import text, texts
 from drengine.runbook.types.catalogue import RequestKind
 from drengine.runbook.types.runbook import Runbook, Step
 

@@ -10,16 +10,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
+from drengine.common.json_values import text
+from drengine.common.text import format_count
 from drengine.engine.state.run import StepStatus
 from drengine.estate.recovery.outcome import Holds, Reached
 from drengine.evidence.facts.corrective_actions import FollowUp, count_real_deviations
 from drengine.evidence.facts.deviations import format_clock_offset
-from drengine.evidence.facts.json_fields import text
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, EvidenceFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED, RESTORES
 from drengine.evidence.text import duration, short
-from drengine.runbook.types.findings import format_count
 
 _FOUR_HOURS: Final = 4 * 3_600_000
 _TWO: Final = 2

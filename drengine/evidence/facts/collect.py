@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import InputError
+from drengine.common.json_values import count, mapping, objects, text, texts
 from drengine.engine.state.notes import FoundLoss, NoteFacts
 from drengine.engine.state.records import Record
 from drengine.engine.state.run import (
@@ -30,7 +31,6 @@ from drengine.evidence.facts.deviations import (
     has_unverified_operator,
     level_of,
 )
-from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
     DATABASES,
     KEYS,

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.common.json_values import count, mapping, objects, text, texts
 from drengine.common.times import utc_text
 from drengine.evidence.facts.deviations import VIRTUAL, is_planned_skip
-from drengine.evidence.facts.json_fields import count, mapping, objects, text, texts
 from drengine.evidence.facts.types import EvidenceFacts
 
 CLOSED: Final = "closed"

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from drengine.common.canonical_json import JsonObject, digest, parse_line
+from drengine.common.json_values import count, mapping, objects, text, texts
 from drengine.common.times import utc_seconds
 from drengine.engine.core.scope import expression_scope, is_irreversible
 from drengine.engine.state.first_record import FirstRecord
@@ -19,17 +20,7 @@ from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import RunState, StepStatus
 from drengine.engine.trust.approval import is_standing, read_standing
 from drengine.engine.trust.approvers import Approver
-from drengine.evidence.facts.json_fields import (
-    count,
-    findings,
-    is_simulated,
-    mapping,
-    moment,
-    objects,
-    person,
-    text,
-    texts,
-)
+from drengine.evidence.facts.json_fields import findings, is_simulated, moment, person
 from drengine.evidence.facts.planned import Outline
 from drengine.evidence.facts.types import DecisionFacts, DeliveryFacts, GateFacts, PointOfNoReturn
 from drengine.runbook.types.runbook import Step

@@ -12,6 +12,7 @@ from functools import reduce
 from typing import Final, cast
 
 from drengine.common.canonical_json import JsonObject
+from drengine.common.json_values import text, texts
 from drengine.common.traits import Trait
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.notes import NOTED, TIMES
@@ -20,14 +21,7 @@ from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import REPAIRED, RunState, RunStatus, unverified_operator
 from drengine.evidence.facts.decisions import Deciders
-from drengine.evidence.facts.json_fields import (
-    clock_offsets_ms,
-    error_text,
-    findings,
-    moment,
-    text,
-    texts,
-)
+from drengine.evidence.facts.json_fields import clock_offsets_ms, error_text, findings, moment
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, EvidenceFacts
 from drengine.evidence.text import duration
 from drengine.runbook.types.findings import Severity

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from drengine.common.json_values import mapping, text
 from drengine.engine.state.records import ADDED_OUTPUTS, Record
 from drengine.engine.state.records import RecordType as R
-from drengine.evidence.facts.json_fields import mapping, moment, text
+from drengine.evidence.facts.json_fields import moment
 from drengine.evidence.facts.types import OverrideFacts
 
 _KINDS: Final = {

@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from drengine.common.errors import DrError, InputError, RunbookError
 from drengine.common.ids import RunId, child_id, root_of
+from drengine.common.json_values import mapping, objects, text, texts
 from drengine.engine.core.scope import fan_out_items
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
-from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.text import cut
 from drengine.runbook.types.plan import DerivedStep, Plan, PlanPart, with_derived
 from drengine.runbook.types.runbook import Runbook, Step

@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.common.errors import DrError
+from drengine.common.json_values import count, flag, mapping, objects, text, texts
+from drengine.common.text import format_count
 from drengine.common.times import instant_ms
 from drengine.engine.state.records import expand_excerpts
 from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE, RunState, StepStatus
@@ -37,7 +39,6 @@ from drengine.estate.recovery.outcome import (
     UsersFacts,
 )
 from drengine.estate.recovery.purpose import PROVES_PROTECTION, steps_that
-from drengine.evidence.facts.json_fields import count, flag, mapping, objects, text, texts
 from drengine.evidence.facts.planned import outline_of_part, planned_child, planned_items
 from drengine.evidence.facts.trace import ChainTrace, StepTrace
 from drengine.evidence.facts.types import (
@@ -49,7 +50,6 @@ from drengine.evidence.facts.types import (
     NotAwaitedDatabase,
     RoleContinuity,
 )
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.plan import PlanPart
 from drengine.runbook.types.runbook import Step
 

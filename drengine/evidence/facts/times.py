@@ -17,6 +17,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from drengine.common.json_values import mapping, objects, text, texts
 from drengine.engine.state.run import RunState, RunStatus, StepStatus
 from drengine.estate.consumers.database_status import is_online
 from drengine.estate.consumers.key_validation import UNTESTED
@@ -32,7 +33,6 @@ from drengine.estate.recovery.purpose import (
     steps_that,
     working_groups_of,
 )
-from drengine.evidence.facts.json_fields import mapping, objects, text, texts
 from drengine.evidence.facts.proofs import (
     CONSUMERS,
     DATABASES,

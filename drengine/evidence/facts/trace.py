@@ -13,6 +13,7 @@ from typing import Final
 from drengine.actions.rules.sql import INACCESSIBLE, KEY_LOST
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import JournalDamaged
+from drengine.common.json_values import count, flag, mapping, objects, text, texts
 from drengine.common.times import instant_ms
 from drengine.engine.core.fold import apply, initial_state
 from drengine.engine.core.lifecycle import TRIGGERS
@@ -23,18 +24,7 @@ from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import NOT_NEEDED, RunState, RunStatus, StepStatus, UndoStatus
 from drengine.evidence.facts.decisions import Deciders, PeopleLog, is_point_of_no_return
 from drengine.evidence.facts.deviations import ClockLog, DeviationLog
-from drengine.evidence.facts.json_fields import (
-    count,
-    error_text,
-    findings,
-    flag,
-    mapping,
-    moment,
-    objects,
-    requests,
-    text,
-    texts,
-)
+from drengine.evidence.facts.json_fields import error_text, findings, moment, requests
 from drengine.evidence.facts.overrides import read_override
 from drengine.evidence.facts.planned import Outline, outline_of
 from drengine.evidence.facts.types import (

@@ -10,12 +10,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from drengine.common.json_values import flag, mapping
+from drengine.common.text import format_count
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import TIMES, FoundLoss, TimeFacts
 from drengine.engine.state.run import RunStatus, StepStatus
 from drengine.estate.recovery import earlier_plans
 from drengine.estate.recovery.outcome import Holds, Reached, UsersFacts, Verdict
-from drengine.evidence.facts.json_fields import flag, mapping, moment
+from drengine.evidence.facts.json_fields import moment
 from drengine.evidence.facts.proofs import (
     CONSUMERS,
     DATABASES,
@@ -44,7 +46,6 @@ from drengine.evidence.facts.types import (
     PointOfNoReturn,
     RunFacts,
 )
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.plan import Plan
 
 RESTORES: Final = ("hsm.restore", "living.restore")

@@ -13,12 +13,13 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from drengine.common.canonical_json import JsonObject
+from drengine.common.text import visible
 from drengine.common.times import utc_text
 from drengine.estate.recovery.outcome import Holds, Reached
 from drengine.evidence.controls import Support, supports_of
 from drengine.evidence.facts.corrective_actions import FollowUp, follow_up_of
 from drengine.evidence.facts.types import Criterion, EvidenceFacts, ObjectiveFacts
-from drengine.evidence.text import duration, visible
+from drengine.evidence.text import duration
 
 OSCAL_VERSION: Final = "1.1.3"
 _NAMESPACE: Final = "urn:drengine:oscal"

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from drengine.common.text import format_count
 from drengine.common.traits import Trait
 from drengine.engine.state.run import StepStatus as S
 from drengine.estate.consumers.database_status import is_online
@@ -28,6 +29,16 @@ from drengine.estate.recovery.outcome import (
 from drengine.estate.recovery.purpose import FINDS_LOST_SETTINGS, INSPECTS_CANDIDATE
 from drengine.evidence.facts.corrective_actions import RecoveryAftermath
 from drengine.evidence.facts.types import EvidenceFacts
+from drengine.evidence.protection_text import (
+    BY_SIGNATURE,
+    LACKS_SIGNATURE,
+    NOT_COMPARED,
+    PROTECTED_AGAIN,
+    format_database_count,
+    protected_as_of,
+    protection_details,
+    protection_sentence,
+)
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -37,23 +48,8 @@ from drengine.evidence.report.results import (
     verification_message,
     work_of,
 )
-from drengine.evidence.text import (
-    BY_SIGNATURE,
-    LACKS_SIGNATURE,
-    MOST_NAMES,
-    NOT_COMPARED,
-    PROTECTED_AGAIN,
-    cut,
-    duration,
-    format_database_count,
-    join_names,
-    minute,
-    protected_as_of,
-    protection_details,
-    protection_sentence,
-)
+from drengine.evidence.text import MOST_NAMES, cut, duration, join_names, minute
 from drengine.runbook.types.catalogue import COMMANDS
-from drengine.runbook.types.findings import format_count
 
 _INSTANCE: Final = "microsoft.sql/managedinstances"
 _AT_THE_END: Final = " when the run ended."

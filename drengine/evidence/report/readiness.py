@@ -11,14 +11,23 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import sha256_hex
-from drengine.common.ids import part_of_id
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
-from drengine.estate.complete_inventory import KEPT_RESOURCES, UNREAD, UNSEARCHED_USERS
+from drengine.estate.check_findings import (
+    CHECK,
+    INCIDENT,
+    PROTECTION,
+    STANDBY,
+    AcceptedFinding,
+    Todo,
+)
+from drengine.estate.complete_inventory import KEPT_RESOURCES, UNSEARCHED_USERS
 from drengine.estate.consumers.key_users import CONSUMER_KEY, GAP, SUBJECT
 from drengine.estate.consumers.named_servers import SERVER_KEY
 from drengine.estate.differences.check_snapshot import PROTECTED
@@ -26,131 +35,13 @@ from drengine.estate.differences.replacement import REPLACED
 from drengine.estate.recovery.loss_forecast import Forecast
 from drengine.estate.recovery.purpose import TAKES_INVENTORY, Purpose, purpose_of, steps_that
 from drengine.evidence.text import utc
-from drengine.runbook.types.findings import STOPS, Acceptance, format_count, format_names
+from drengine.runbook.types.findings import STOPS
 from drengine.runbook.types.runbook import RunClass
-
-_CHECK: Final = "check"
-STANDBY: Final = "standby"
-"""The rule of findings that a refresh of the standby corrects."""
-
-PROTECTION: Final = "protection"
-"""The rule of findings about what a recovery has left unprotected."""
-
-INCIDENT: Final = "incident"
-"""The rule of the finding about a recovery that has not ended."""
 
 _UNKNOWN_IF_INFO: Final = (GAP, CONSUMER_KEY)
 """The rules whose remarks say that a consumer may be missed, or may lack its key."""
 
-_REQUEST_ID_OR_TIME: Final = re.compile(
-    r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[\d.]*Z",
-    re.IGNORECASE,
-)
-"""A request's id or time. Azure Storage ends its error messages with both."""
-
 _GUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-
-
-@dataclass(frozen=True, slots=True)
-class Todo:
-    """A finding of a readiness check, with what to do about it.
-
-    Attributes:
-        stops: whether it would make a recovery fail, or leaves unknown whether one would succeed.
-        since_ms: the first of the consecutive checks that have found it.
-    """
-
-    rule: str
-    message: str
-    advice: str
-    stops: bool = False
-    since_ms: int = 0
-
-    @property
-    def is_unknown(self) -> bool:
-        """Whether the finding leaves it unknown if a recovery would succeed.
-
-        That is so if a check stopped early, is overdue or missing, or if a recovery has not ended.
-        """
-        return self.stops and self.rule in (_CHECK, INCIDENT)
-
-    @property
-    def is_gap(self) -> bool:
-        """Whether the finding says that something can't be read."""
-        return self.rule in (GAP, UNREAD)
-
-    @property
-    def identity(self) -> tuple[str, str]:
-        """The key that identifies the finding across checks: without a request's id and time."""
-        if self.is_gap:  # an id in a gap's text names a subscription or principal, so it stays
-            return self.rule, self.message
-        return self.rule, _REQUEST_ID_OR_TIME.sub("", self.message)
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the finding as a JSON object."""
-        return {
-            "rule": self.rule,
-            "message": self.message,
-            "advice": self.advice,
-            STOPS: self.stops,
-            "since_ms": self.since_ms,
-        }
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Acceptable(Todo):
-    """A finding that may be accepted instead of repaired.
-
-    Attributes:
-        id: what `--accept` takes: the id of a gap, resource or run, an HSM's name, or a rule.
-        key: what an acceptance is bound to.
-        until: the event that ends an acceptance.
-        offer: what the remedy says before the command that accepts it.
-        is_certain: false if it is only a remark, because a gap may explain it.
-    """
-
-    id: str
-    key: str
-    until: str
-    offer: str = "To accept it:"
-    is_certain: bool = True
-
-    def remedy(self, accept_command: str) -> str:
-        """Return how to repair the finding, followed by how to accept it."""
-        offer = f"{self.offer} {accept_command}"
-        if "\n" in self.advice:
-            return f"{self.advice}\n{offer}"
-        if self.advice and not self.advice.endswith("."):  # it ends with a command to be copied
-            return f"{self.advice}   # {offer}"
-        return f"{self.advice} {offer}".lstrip()
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the finding as a JSON object."""
-        return {**Todo.to_json(self), "id": self.id}
-
-
-@dataclass(frozen=True, slots=True)
-class AcceptedFinding:
-    """A finding that no longer counts, and is still shown."""
-
-    finding: Acceptable
-    acceptance: Acceptance
-
-    @property
-    def sentence(self) -> str:
-        """Who accepted the finding, when, and until when."""
-        who = f"{self.acceptance.by} on {utc(self.acceptance.at_ms)[:10]}"
-        return f"accepted: {self.finding.message} (by {who}, until {self.finding.until})"
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the finding and its acceptance as one JSON object."""
-        return {
-            **self.finding.to_json(),
-            "by": self.acceptance.by,
-            "accepted_ms": self.acceptance.at_ms,
-            "note": self.acceptance.note,
-            "until": self.finding.until,
-        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,7 +155,7 @@ class ReadinessCheck:
     @property
     def has_stopped(self) -> bool:
         """Whether the check stopped before its end."""
-        return any(todo.rule == _CHECK for todo in self.todo)
+        return any(todo.rule == CHECK for todo in self.todo)
 
     @property
     def is_of_replacement(self) -> bool:
@@ -348,7 +239,7 @@ class HsmReadiness:
             advice = (
                 "Find out why no later one has run: see the output of its cron job or pipeline."
             )
-            findings.insert(0, Todo(_CHECK, text, advice, stops=True, since_ms=last.at_ms))
+            findings.insert(0, Todo(CHECK, text, advice, stops=True, since_ms=last.at_ms))
         return replace(self, todo=tuple(findings))
 
     @property
@@ -584,7 +475,7 @@ def placeholder_check(
     Its only finding says that the HSM has not been checked. `run` is the recovery's id.
     """
     text = f"{hsm} has not been checked since its recovery"
-    todo = Todo(_CHECK, text, advice, stops=True, since_ms=at_ms)
+    todo = Todo(CHECK, text, advice, stops=True, since_ms=at_ms)
     return ReadinessCheck(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
 
 
@@ -595,7 +486,7 @@ def rename_advice(hsm: str) -> str:
 
 def stopped_check(why: str, advice: str) -> Todo:
     """Return the finding for a check that didn't reach its end."""
-    return Todo(_CHECK, f"the check stopped: {why}", advice, stops=True)
+    return Todo(CHECK, f"the check stopped: {why}", advice, stops=True)
 
 
 def _as_todo(finding: Any) -> Todo:

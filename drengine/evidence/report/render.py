@@ -22,6 +22,7 @@ import drengine
 from drengine.common.canonical_json import JsonObject, digest, plain
 from drengine.common.installation import build_name, template_folder
 from drengine.common.shell import line_for_lab, text_for_lab
+from drengine.common.text import visible
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.consumers.database_status import is_online
 from drengine.estate.recovery.outcome import Holds, Reached, Verdict, qualify_verdict
@@ -327,14 +328,14 @@ def _instructions_file(context: Context, sentence: str) -> str:
 
 def _escape_markdown(value: object) -> str:
     """Escape a value so that Markdown shows it literally, on one line."""
-    text: str = _MARKUP.sub(r"\\\1", " ".join(words.visible(str(value)).split()))
+    text: str = _MARKUP.sub(r"\\\1", " ".join(visible(str(value)).split()))
     return text
 
 
 def _make_visible(value: Any) -> Any:
     """Write out characters that would hide or reorder text, except in our own macros' markup."""
     if isinstance(value, str) and not isinstance(value, Markup):
-        return words.visible(value)
+        return visible(value)
     return value
 
 

@@ -6,11 +6,11 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.common.json_values import mapping, objects, text
 from drengine.engine.state.notes import NoteFacts, done_text
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.recovery.purpose import FAILS_OVER_GROUP
 from drengine.estate.recovery.read_tasks import find_task, most_urgent_first
-from drengine.evidence.facts.json_fields import mapping, objects, text
 from drengine.evidence.facts.proofs import CONSUMERS
 from drengine.evidence.facts.types import EvidenceFacts, FindingFacts, StepFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED

@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from drengine.common.json_values import mapping, text
+from drengine.common.text import format_count
 from drengine.common.times import instant_ms
 from drengine.common.traits import Trait
 from drengine.engine.state.notes import DAILY_CHECK
@@ -23,11 +25,12 @@ from drengine.evidence.facts.deviations import (
     has_unverified_operator,
     level_of,
 )
-from drengine.evidence.facts.json_fields import mapping, person, text
+from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.proofs import has_checked_consumers
 from drengine.evidence.facts.times import LAST_CONSUMER, LAST_FAILOVER, LAST_SEARCH
 from drengine.evidence.facts.types import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
+from drengine.evidence.protection_text import protection_sentence
 from drengine.evidence.report.outcome import details, headline
 from drengine.evidence.report.results import (
     consumers_of,
@@ -40,8 +43,7 @@ from drengine.evidence.report.results import (
     subject_of,
     verification_message,
 )
-from drengine.evidence.text import cut, duration, join_names, minute, protection_sentence
-from drengine.runbook.types.findings import format_count
+from drengine.evidence.text import cut, duration, join_names, minute
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)

@@ -28,7 +28,7 @@ from urllib.parse import quote, quote_plus, unquote
 from drengine.azure.proxy import without_proxy_password
 from drengine.common.files import write_whole
 from drengine.common.secret import MASK, NOT_KEPT, Secret
-from drengine.evidence.text import visible
+from drengine.common.text import visible
 from drengine.runbook.input_types import looks_secret
 
 MAX_OUTPUT: Final = 64 * 1024

@@ -14,8 +14,7 @@ from typing import Any
 from drengine.azure.proxy import without_proxy_password
 from drengine.common import shell
 from drengine.common.errors import DrError
-from drengine.common.text import shorten
-from drengine.evidence.text import visible
+from drengine.common.text import shorten, visible
 from drengine.host.notifications.addresses import address_name, with_secrets
 from drengine.host.notifications.send import SECONDS, Address, SendResult
 from drengine.host.secrets import SecretResolver

@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 
 from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.common.errors import KitRefused
+from drengine.common.text import format_count
 from drengine.engine.state.first_record import FirstRecord, KitVersionLabel
 from drengine.engine.state.records import KIT_VERSION
 from drengine.engine.trust.approval import Judged, Terms
@@ -24,7 +25,6 @@ from drengine.engine.trust.check_approval import check_signed_decision
 from drengine.engine.trust.trust_folder import ApproverRegister
 from drengine.kit.format.changes import losses, why_outdated
 from drengine.kit.format.version import OWNER, Content, People, Version, read_version
-from drengine.runbook.types.findings import format_count
 
 Chain: TypeAlias = tuple[Version, ...]
 """Consecutive verified versions, the newest last. It may start at any version.

@@ -17,16 +17,12 @@ from drengine.common.ids import RunId
 from drengine.common.times import DAY_MS
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.trust.signatures import Signer
+from drengine.estate.check_findings import Todo
 from drengine.estate.consumers.key_users import CONSUMER_KEY
 from drengine.estate.differences.check_snapshot import Protected
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.loss_forecast import Forecast
-from drengine.evidence.report.readiness import (
-    HsmReadiness,
-    ReadinessCheck,
-    Todo,
-    compare_with_previous,
-)
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck, compare_with_previous
 from drengine.host.estate_tenant import follow_hsm
 from drengine.host.sign_in import SignIn
 from drengine.kit.closures import queue_missing_closures

@@ -14,16 +14,18 @@ from typing import Any, Final
 
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.addresses import is_loopback
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.errors import DrError
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
+from drengine.estate.check_findings import Todo
 from drengine.estate.consumers.kinds import POSTGRES_SERVER
 from drengine.estate.differences.check_snapshot import STANDBY, Protected
 from drengine.estate.hsm.roles import ADMINISTRATOR
 from drengine.estate.hsm.settings import DiagnosticSetting, Lock
 from drengine.estate.inventory import Inventory
 from drengine.estate.signed_estate import role_assignments_in
-from drengine.evidence.report.readiness import ReadinessCheck, Todo
+from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.evidence.text import utc
 from drengine.host.commands.needs import missing_programs
 from drengine.host.connect import signed_in
@@ -44,7 +46,7 @@ from drengine.kit.survival import why_lost_with_hsm
 from drengine.kit.unpack import custody_proofs, has_unsigned_changes
 from drengine.protect.check.run import CheckJob
 from drengine.runbook.types.catalogue import COMMANDS
-from drengine.runbook.types.findings import Finding, format_count, format_names, warn
+from drengine.runbook.types.findings import Finding, warn
 from drengine.runs.check_history.history import YEAR_MS, HsmHistory
 from drengine.runs.history.task_checklist import Task
 

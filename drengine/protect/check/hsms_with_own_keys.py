@@ -14,19 +14,19 @@ from drengine.actions.key_use.ask_written_off import find_responding
 from drengine.actions.lookup.replacement import read_replacement
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import key_entry
+from drengine.estate.check_findings import Todo
 from drengine.estate.differences import fixes
 from drengine.estate.differences.inventory_losses import list_lost_versions, version_id
 from drengine.estate.hsm.standby import StandbyState, standby_of
 from drengine.estate.inventory import Inventory, KeyEntry
-from drengine.evidence.report.readiness import Todo
 from drengine.host.connect import signed_in
 from drengine.host.sign_in import SignIn
 from drengine.kit.format.succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
 from drengine.kit.results import read_production, storage_after
-from drengine.runbook.types.findings import format_names
 from drengine.runs.check_history.history import OWN_KEYS_RULE
 
 

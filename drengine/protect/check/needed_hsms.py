@@ -14,6 +14,7 @@ from drengine.actions.key_use.key_users import find_users, is_outage
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.addresses import NamedHsm
 from drengine.common.errors import DrError
+from drengine.common.text import format_names
 from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.host.connect import signed_in
 from drengine.host.sign_in import SignIn
@@ -22,7 +23,6 @@ from drengine.kit.results import daily_check_follows, read_needed_hsms
 from drengine.recover.incident.index import open_index
 from drengine.recover.incident.summary import all_tasks
 from drengine.recover.planner.stranded_consumers import Stranded
-from drengine.runbook.types.findings import format_names
 from drengine.runs.history.task_checklist import REPLACED, Task
 
 

@@ -13,10 +13,11 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
 from drengine.common.times import utc_seconds
 from drengine.estate.azure_resources import HsmTrace
+from drengine.estate.check_findings import Todo
 from drengine.estate.differences.replacement import REPLACEMENT_RULE
 from drengine.estate.hsm.lineage import Lineage, Since, Succession, lineage_of
 from drengine.estate.hsm.standby import standby_of
-from drengine.evidence.report.readiness import ReadinessCheck, Todo
+from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.host.connect import signed_in
 from drengine.kit.format.succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory

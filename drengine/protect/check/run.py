@@ -15,7 +15,8 @@ from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.notes import DAILY_CHECK
 from drengine.engine.state.read_traits import traits_of_error
 from drengine.engine.state.run import RunStatus
-from drengine.evidence.report.readiness import ReadinessCheck, Todo, read_check, stopped_check
+from drengine.estate.check_findings import Todo
+from drengine.evidence.report.readiness import ReadinessCheck, read_check, stopped_check
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.runbooks.library import Document

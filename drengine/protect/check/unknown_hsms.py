@@ -8,9 +8,9 @@ from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.lineage import find_relatives
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
+from drengine.estate.check_findings import Todo
 from drengine.estate.differences.replacement import REPLACEMENT_RULE
 from drengine.estate.inventory import Inventory
-from drengine.evidence.report.readiness import Todo
 from drengine.host.connect import signed_in
 from drengine.host.sign_in import SignIn
 from drengine.kit.inventories import newest_inventory

@@ -11,8 +11,9 @@ from typing import TypeVar, cast
 
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import AzureError, InputError
-from drengine.common.ids import is_same_id
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, HsmSurvey, find_named
 from drengine.estate.backup_folders import primary_url
 from drengine.estate.consumers.key_users import gap_text, with_remedy
@@ -25,7 +26,6 @@ from drengine.kit.format.version import Content
 from drengine.protect.init.request import Setup
 from drengine.protect.readiness.take_inventory import InventoryRequest, write_inventory
 from drengine.recover.planner.restore_options import read_restore_options
-from drengine.runbook.types.findings import format_names
 
 T = TypeVar("T")
 

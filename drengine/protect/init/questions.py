@@ -13,6 +13,7 @@ from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.domain_file import read_domain_file, split_reference
 from drengine.common.errors import InputFileError
 from drengine.common.files import require_file, typed_path
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, HsmSurvey
 from drengine.kit.format.config import Config
 from drengine.kit.identity import read_identity, valid_name
@@ -20,7 +21,6 @@ from drengine.kit.storage import is_container, kit_address
 from drengine.protect.init import check_locations, find
 from drengine.protect.init.draft import find_domain, notify_addresses, parse_option, with_options
 from drengine.protect.init.request import InitQuestion, Setup
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import InputType
 
 _KIT_QUESTION: Final = "The kit's place (a blob container in another region, or a shared folder)"

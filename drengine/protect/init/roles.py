@@ -14,10 +14,11 @@ from typing import Any, Final
 from drengine.actions.inventory.canaries import needs_signing
 from drengine.actions.lookup.storage import is_blocked_by_firewall, try_read
 from drengine.actions.permissions import ActionsByScope, required_permissions
+from drengine.common.azure_ids import group_of, is_same_id, part_of_id
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
-from drengine.common.ids import group_of, is_same_id, part_of_id
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_permissions import find_missing_actions
 from drengine.estate.azure_resources import HsmResource, StorageTarget
 from drengine.estate.backup_folders import FOLDER_START, account_of
@@ -31,7 +32,6 @@ from drengine.kit.runbooks import Runbooks
 from drengine.protect.init.request import Setup
 from drengine.recover.planner import options
 from drengine.runbook.types.catalogue import ActionSpec
-from drengine.runbook.types.findings import format_names
 
 _RECOVERY_OPTIONS: Final = (
     options.UNDELETE,

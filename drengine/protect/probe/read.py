@@ -13,6 +13,7 @@ from typing import Final
 from drengine.actions.lookup.replacement import read_replacement
 from drengine.azure.ports import Cloud
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time, utc_seconds
 from drengine.estate.azure_resources import HsmResource, HsmTrace
 from drengine.estate.consumers.key_users import principal_gaps_of
@@ -34,7 +35,6 @@ from drengine.recover.planner.needed_keys import (
     list_lost_earlier,
 )
 from drengine.recover.planner.read_keys import read_needed_keys, try_read
-from drengine.runbook.types.findings import format_names
 
 _STEP_SECONDS: Final = 8.0
 """How long the consumers may take together, and the keys. One that hangs must not hide a loss."""

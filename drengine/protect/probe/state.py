@@ -7,10 +7,10 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import HOUR_MS, MINUTE_MS, utc_seconds
 from drengine.estate.consumers.auto_heal import earliest_deadline_ms
 from drengine.estate.consumers.named_servers import warn_against_restart
-from drengine.runbook.types.findings import format_count, format_names
 
 UNKNOWN_IN_A_ROW: Final = 3
 """After so many unknown results, people are notified, because a lost region looks like that."""

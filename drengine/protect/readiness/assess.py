@@ -24,6 +24,7 @@ from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.run import RunStatus, StepStatus
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.backup_folders import BACKUP_CONTAINER
+from drengine.estate.check_findings import Todo
 from drengine.estate.differences.check_snapshot import Protected
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.purpose import MARKS_STANDBY, Purpose, purpose_of, steps_that
@@ -36,7 +37,6 @@ from drengine.evidence.corrective_actions_store import (
 from drengine.evidence.report.readiness import (
     HsmReadiness,
     ReadinessCheck,
-    Todo,
     is_check,
     placeholder_check,
     read_check,

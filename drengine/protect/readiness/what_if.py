@@ -12,8 +12,10 @@ from typing import Final
 
 from drengine.common.canonical_json import canonical, parse_strict
 from drengine.common.errors import InputError
+from drengine.common.text import format_count
 from drengine.common.times import minutes
 from drengine.engine.trust.signatures import Signer
+from drengine.estate.check_findings import Todo
 from drengine.estate.differences.check_snapshot import LOST_KEYS
 from drengine.estate.recovery.loss_forecast import (
     BLOCKED,
@@ -25,7 +27,7 @@ from drengine.estate.recovery.loss_forecast import (
     Forecast,
     LossForecast,
 )
-from drengine.evidence.report.readiness import HsmReadiness, Todo
+from drengine.evidence.report.readiness import HsmReadiness
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
@@ -35,7 +37,6 @@ from drengine.protect.readiness.assess import ReadinessRequest, assess_readiness
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.recover.planner.options import FAIL_OVER, KEEPING_HSM, REBUILD
 from drengine.recover.whatif.forecast import forecast
-from drengine.runbook.types.findings import format_count
 from drengine.runs.check_history.history import RECOVERY_OPTION_RULE
 
 _FOLDER: Final = "forecasts"

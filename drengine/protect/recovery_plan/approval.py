@@ -10,8 +10,8 @@ from drengine.common.canonical_json import canonical, parse_strict, sha256_hex
 from drengine.common.errors import InputError
 from drengine.common.times import utc_seconds
 from drengine.engine.trust.signatures import Signer, sign_envelope
+from drengine.estate.check_findings import Todo
 from drengine.evidence.bundle.reviews import Review, read_review, why_not_trusted
-from drengine.evidence.report.readiness import Todo
 from drengine.kit.format.chain import why_words_outdated
 from drengine.kit.format.signed import untrusted
 from drengine.kit.format.version import OWNER

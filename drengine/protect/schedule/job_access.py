@@ -9,8 +9,8 @@ from typing import Final, NoReturn
 from drengine.actions.inventory.read_endpoints import read_endpoints
 from drengine.actions.key_use.key_users import find_users
 from drengine.azure.blocking_calls import run_in_loop
+from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import InputError
-from drengine.common.ids import part_of_id, region_key
 from drengine.estate.azure_resources import HsmResource, StorageAccount
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import SQL_SERVER

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from drengine.common.errors import DrError, InputError
-from drengine.evidence.report.readiness import HsmReadiness, Todo
+from drengine.estate.check_findings import Todo
+from drengine.evidence.report.readiness import HsmReadiness
 from drengine.host.home import Home
 from drengine.host.notifications.addresses import address_name, check_addresses
 from drengine.host.notifications.attempt import send_now

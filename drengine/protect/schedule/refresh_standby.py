@@ -8,7 +8,7 @@ from typing import Final
 
 from drengine.common.errors import DrError, KitRefused
 from drengine.common.ids import RunId, root_of
-from drengine.evidence.report.readiness import Todo
+from drengine.estate.check_findings import Todo
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit

@@ -16,7 +16,7 @@ from drengine.engine.trust.approval import Standing, read_standing
 from drengine.engine.trust.check_approval import signer_in
 from drengine.engine.trust.dsse import parse_json
 from drengine.engine.trust.signatures import Signer
-from drengine.evidence.report.readiness import Todo
+from drengine.estate.check_findings import Todo
 from drengine.kit.kit import Kit
 from drengine.kit.results import production_hsm_name
 from drengine.kit.unpack import runbook_for

@@ -26,6 +26,7 @@ from drengine.common.installation import (
     installed_from,
     package_locks,
 )
+from drengine.common.text import format_names
 from drengine.estate.hsm.tags import choose_tags
 from drengine.evidence.report.render import render_text
 from drengine.host.home import DATABASE
@@ -41,7 +42,6 @@ from drengine.kit.unpack import local_path
 from drengine.protect.init.roles import job_role
 from drengine.protect.schedule.job_access import JobEstate, azure_roles, hsm_roles, read_estate
 from drengine.protect.schedule.standing_approvals import standing_findings
-from drengine.runbook.types.findings import format_names
 
 _SUFFIXES: Final = {"systemd": ("service", "timer"), "cron": ("cron",), "github": ("yml",)}
 _AUDIENCES: Final = {"AzureUSGovernment": "USGov", "AzureChinaCloud": "China"}

@@ -8,9 +8,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from drengine.actions.key_use.ask_written_off import find_responding
+from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.canonical_json import Json, JsonObject
 from drengine.common.errors import GuardError, JournalDamaged
-from drengine.common.ids import RunId, group_of, part_of_id
+from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import is_same_time
 from drengine.engine.journal.store import JournalStore

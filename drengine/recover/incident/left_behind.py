@@ -8,16 +8,16 @@ from typing import Final
 
 from drengine.actions.hsm.failback import key_versions
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import group_of
 from drengine.common.gather import each
-from drengine.common.ids import group_of
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, KeyVersion, RoleAssignment
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.differences.roles import compare_roles
 from drengine.recover.planner.directions import Direction
 from drengine.recover.planner.read_keys import try_read
 from drengine.recover.planner.reader import AzureReader
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import list_runs
 from drengine.runs.history.run_marks import note_left_behind

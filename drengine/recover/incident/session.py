@@ -16,11 +16,12 @@ from typing import Final, Protocol
 
 from drengine.actions.consumers.remedy import failback_command
 from drengine.azure.read_timeouts import Silence
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError, GuardError, Locked
-from drengine.common.ids import RunId, region_key
+from drengine.common.ids import RunId
 from drengine.common.shell import command
-from drengine.common.text import one_line
+from drengine.common.text import format_count, format_names, one_line
 from drengine.engine.core.commands import StopReason
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
@@ -91,7 +92,6 @@ from drengine.recover.planner.plan_request import choose_runbook
 from drengine.recover.planner.questions import Questions
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.stranded_consumers import Stranded
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.decisions.control import cancel_run

@@ -10,14 +10,13 @@ from typing import Any, Final
 from drengine.common.errors import JournalDamaged
 from drengine.common.ids import RunId
 from drengine.common.shell import command
-from drengine.common.text import one_line
+from drengine.common.text import format_count, one_line
 from drengine.common.times import DAY_MS
 from drengine.estate.hsm.production import HsmSuccession, describe_partial_switch
 from drengine.estate.recovery.follow_up import CONTINUE_RECOVERY
 from drengine.evidence.text import minute
 from drengine.kit.open_work import lost_journal_id, protection_key
 from drengine.recover.incident.index import Incident, IncidentResult, IncidentState, Index
-from drengine.runbook.types.findings import format_count
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.planned_steps import UNREADABLE
 from drengine.runs.history.task_checklist import Task

@@ -17,7 +17,7 @@ from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
 from drengine.kit.closures import queue_missing_closures
-from drengine.kit.format.records import record_name
+from drengine.kit.format.records import CLOSURES, record_name
 from drengine.kit.kit import Kit
 from drengine.kit.open import read_kit
 from drengine.kit.run_link import KitLink, kit_link
@@ -25,7 +25,7 @@ from drengine.recover.incident.index import Index, open_index
 from drengine.recover.incident.summary import all_tasks
 from drengine.runs.drive.options import KitAccess
 from drengine.runs.drive.with_kit import open_linked_kit, operator_signer
-from drengine.runs.history.task_checklist import CLOSED, CLOSURES, Task
+from drengine.runs.history.task_checklist import CLOSED, Task
 from drengine.runs.history.task_closures import kit_of_run
 
 

@@ -8,16 +8,16 @@ from typing import Final
 
 from drengine.actions.lookup.candidate import read_candidate, recorded_versions
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.actions.shapes.placement import MissingVersion
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.errors import InputError
 from drengine.common.gather import each
-from drengine.common.ids import group_of, is_same_id
 from drengine.common.times import MINUTE_MS, SAME_TIME_MS, instant_ms
 from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.candidate_hsm import (
     Candidate,
+    MissingVersion,
     Stage,
     TrustedState,
     describe_missing_versions,

@@ -14,8 +14,9 @@ from typing import Final
 from drengine.actions.consumers.remedy import failback_command, find_remedy
 from drengine.actions.sqlserver.listed_keys import find_key_problem
 from drengine.common.addresses import NamedHsm
-from drengine.common.ids import group_of, region_key
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.candidate_hsm import CANDIDATE, Stage
@@ -49,7 +50,6 @@ from drengine.recover.planner.options import (
 from drengine.recover.planner.other_hsms import OtherHsm
 from drengine.recover.planner.questions import retry_command
 from drengine.recover.planner.stranded_consumers import Stranded, advise_switch, plan_switch
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import KnownRun
 

@@ -15,10 +15,11 @@ from drengine.actions.key_use.instances import is_among, short_name
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.candidate import read_missing_versions
 from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import GuardError, InputError
 from drengine.common.gather import gather
-from drengine.common.ids import group_of, region_key
 from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
 from drengine.common.times import MINUTE_MS, instant_ms
 from drengine.estate.azure_resources import Consumer, FailoverGroup, HsmResource, NewHsm, hsm_entry
 from drengine.estate.candidate_hsm import Candidate, Stage
@@ -71,7 +72,6 @@ from drengine.recover.planner.read_keys import read_versions, try_read
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.restore_options import RestoreOptions
 from drengine.recover.planner.stranded_consumers import Stranded
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.people_times import PeopleTime
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.durations import MeasuredDurations

@@ -8,7 +8,7 @@ from dataclasses import astuple, dataclass, replace
 from drengine.actions.consumers.find import key_on
 from drengine.actions.rules.regions import EXCLUDED_REGIONS
 from drengine.common.addresses import NamedHsm
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import ConsumerReading, HasKey, HsmRoster, decide_key_state
 from drengine.estate.consumers.kinds import (

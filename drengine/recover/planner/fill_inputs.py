@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from drengine.common.addresses import backup_folder
+from drengine.common.azure_ids import group_of, is_same_id, part_of_id, region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import InputError
-from drengine.common.ids import group_of, is_same_id, part_of_id, region_key
 from drengine.common.secret import USER_DELEGATION
-from drengine.common.text import one_line
+from drengine.common.text import format_names, one_line
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.common.traits import Trait
 from drengine.estate.azure_resources import HsmResource
@@ -26,7 +26,6 @@ from drengine.recover.planner.find_documents import RecoveryDocuments, choose_do
 from drengine.recover.planner.options import LostHsm, RecoveryOption
 from drengine.recover.planner.questions import Questions, retry_command
 from drengine.recover.planner.restore_options import RestoreOptions
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import InputSpec, Runbook
 from drengine.runs.plans.choose_inventory import choose_inventory
 

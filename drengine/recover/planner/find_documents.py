@@ -26,6 +26,7 @@ from drengine.ceremony.domain_file import (
 from drengine.common.canonical_json import Json, sha256_hex
 from drengine.common.errors import DrError, InputFileError
 from drengine.common.ids import RunId, root_of
+from drengine.common.text import format_names
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
 from drengine.engine.state.run import NEW_INVENTORY
@@ -35,7 +36,6 @@ from drengine.estate.inventory import SecurityDomainEntry
 from drengine.evidence.report.readiness import is_check, read_check
 from drengine.host.connect import MAX_INPUT_BYTES
 from drengine.recover.planner.choose_backup import Backup
-from drengine.runbook.types.findings import format_names
 from drengine.runs.history.recoveries import KnownRun, attempts_to_recover
 from drengine.runs.plans.choose_inventory import ChosenInventory, as_inventory, read_back_to
 from drengine.runs.plans.past_run import past_lineage

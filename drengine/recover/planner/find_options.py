@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import InputError
-from drengine.common.ids import is_same_id
-from drengine.common.text import strip_quotes
+from drengine.common.text import format_names, strip_quotes
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.candidate_hsm import CANDIDATE
@@ -99,7 +99,6 @@ from drengine.recover.planner.safeguards import (
 )
 from drengine.recover.planner.time_of_loss import LossTime, date_loss, with_proof_of_health
 from drengine.recover.planner.unknown_hsms import UnknownHsm
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.known_inputs import KNOWN_INPUTS
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import KnownRun

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import multimode
 
 from drengine.actions.lookup.origins import read_modified_ms
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
 from drengine.evidence.text import minute
 from drengine.recover.planner.find_documents import find_named_domain, list_possible_domains
 from drengine.recover.planner.find_options import RecoverySituation

@@ -9,7 +9,7 @@ from drengine.actions.inventory.canaries import parse_key_version
 from drengine.actions.key_use.instances import as_instance, is_among
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.common.addresses import is_on_host
-from drengine.common.ids import part_of_id
+from drengine.common.azure_ids import part_of_id
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import Instance, KeyVersion, RoleAssignment
 from drengine.estate.consumers.key_users import KeyUsers

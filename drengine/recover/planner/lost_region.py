@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import cast
 
 from drengine.common.addresses import hsm_name, is_on_host
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import region_key
 from drengine.common.shell import command
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.consumers.geo_restore import describe_lost_instances, without_geo_backups

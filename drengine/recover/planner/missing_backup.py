@@ -10,11 +10,11 @@ from drengine.actions.lookup.subfolders import SEARCH_SECONDS, find_in_subfolder
 from drengine.azure.ports import Cloud
 from drengine.common.errors import InputError
 from drengine.common.gather import each
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import StorageAccount, StorageTarget
 from drengine.estate.backup_folders import account_of
 from drengine.estate.hsm.lineage import Lineage
 from drengine.recover.planner.read_keys import try_read
-from drengine.runbook.types.findings import format_names
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from enum import Enum, auto
 
 from drengine.common.addresses import is_on_host
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import KeyVersion, key_entry
 from drengine.estate.backup_folders import (
     account_of,
@@ -28,7 +29,6 @@ from drengine.estate.differences.keys import VersionId, compare_keys, why_unusab
 from drengine.estate.hsm.lineage import backups_for, lineage_of
 from drengine.estate.inventory import Inventory, KeyEntry
 from drengine.recover.planner.key_coverage import KeyInUse, keys_in_use
-from drengine.runbook.types.findings import format_names
 
 
 class Need(Enum):

@@ -14,6 +14,7 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.errors import GuardError
 from drengine.common.gather import each
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.consumers.kinds import kind_of
@@ -41,7 +42,6 @@ from drengine.recover.planner.unknown_hsms import (
     list_successors,
     read_details,
 )
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.check_history.history import HsmHistory
 from drengine.runs.history.protection import protection_of

@@ -11,7 +11,8 @@ from typing import Final
 
 from drengine.actions.lookup.target import RUN_TAG
 from drengine.actions.sqlserver.listed_roles import MissingRole
-from drengine.common.ids import region_key
+from drengine.common.azure_ids import region_key
+from drengine.common.text import format_count, format_names
 from drengine.common.times import HOUR_MS, MINUTE_MS, instant_ms
 from drengine.estate.azure_resources import (
     Consumer,
@@ -37,7 +38,6 @@ from drengine.recover.planner.key_coverage import KeyCoverage, refine_by_standby
 from drengine.recover.planner.needed_keys import KeyReading
 from drengine.recover.planner.other_hsms import OtherHsm
 from drengine.recover.planner.stranded_consumers import Stranded
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runbook.types.plan import CloudIdentity
 
 UNDELETE = "mhsm-recover-deleted"

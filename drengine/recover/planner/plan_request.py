@@ -13,9 +13,10 @@ from typing import Final, TypeVar
 from drengine.actions.hsm.create import firewall
 from drengine.actions.hsm.network import is_private_hsm
 from drengine.actions.hsm.policies import policies_requiring
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import DrError, InputError
-from drengine.common.ids import region_key
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import NewHsm
 from drengine.estate.candidate_hsm import CANDIDATE
 from drengine.estate.hsm.standby import inherited_standbys, standby_of
@@ -55,7 +56,6 @@ from drengine.recover.planner.questions import Questions, retry_command
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.surviving_resources import prefer_survivors
 from drengine.runbook.inputs import with_own_names
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.plan_summary import ComparedOption
 from drengine.runs.plans.choose_inventory import choose_inventory
 from drengine.runs.plans.from_kit import (

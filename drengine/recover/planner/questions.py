@@ -12,9 +12,9 @@ from itertools import pairwise
 from typing import Any, Final, Protocol
 
 from drengine.common.addresses import backup_folder, hsm_name
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError, InputError
-from drengine.common.ids import region_key
 from drengine.common.shell import command
 from drengine.common.times import utc_text
 from drengine.estate.azure_resources import HsmResource

@@ -19,9 +19,9 @@ from drengine.actions.sql.validate_keys import group_untested, validate_protecto
 from drengine.actions.sqlserver.listed_roles import read_missing_roles
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import group_of, is_same_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import Listing, each, gather
-from drengine.common.ids import group_of, is_same_id, region_key
 from drengine.common.times import DAY_MS, instant_ms, utc_text
 from drengine.estate.azure_resources import (
     Consumer,

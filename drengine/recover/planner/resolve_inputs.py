@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from drengine.ceremony.domain_file import split_reference
 from drengine.common.errors import AzureError, InputError, InputFileError
 from drengine.common.files import readable_path, typed_path
-from drengine.common.text import strip_quotes
+from drengine.common.text import format_names, strip_quotes
 from drengine.common.traits import Trait
 from drengine.estate.inventory import Inventory
 from drengine.host.home import Home
@@ -40,7 +40,6 @@ from drengine.recover.planner.questions import (
     check_values,
 )
 from drengine.recover.planner.reader import EarlierReads
-from drengine.runbook.types.findings import format_names
 from drengine.runs.plans.incident_time import with_utc_date
 from drengine.runs.plans.inputs_file import with_paths
 

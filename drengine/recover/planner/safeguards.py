@@ -10,9 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from drengine.azure.read_timeouts import IF_ONLY_SLOW
+from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.errors import GuardError, InputError
-from drengine.common.ids import RunId, is_same_id, part_of_id
+from drengine.common.ids import RunId
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.common.times import utc_seconds
 from drengine.estate.azure_resources import find_named
 from drengine.estate.candidate_hsm import CANDIDATE
@@ -42,7 +44,6 @@ from drengine.recover.planner.read_keys import try_read
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.stranded_consumers import advise_switch
 from drengine.recover.planner.unknown_hsms import UnknownHsm
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import KnownRun
 from drengine.runs.plans.choose_inventory import ChosenInventory, choose_inventory

@@ -9,11 +9,11 @@ from drengine.actions.key_use.key_users import find_users
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm
 from drengine.common.shell import command
+from drengine.common.text import format_names
 from drengine.estate.azure_resources import Consumer, Instance
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.inventory import Inventory
-from drengine.runbook.types.findings import format_names
 from drengine.runbook.types.plan import CloudIdentity
 from drengine.runbook.types.runbook import RunClass
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from drengine.actions.hsm.create import CREATE
 from drengine.azure.ports import Subscription
+from drengine.common.azure_ids import group_id, is_same_id, part_of_id
 from drengine.common.errors import AzureError
-from drengine.common.ids import group_id, is_same_id, part_of_id
 from drengine.common.secret import USER_DELEGATION
 from drengine.estate.azure_permissions import find_missing_actions
 from drengine.estate.differences.failover_needs import REGIONAL, RegionNeeds, is_assignable_in

@@ -12,12 +12,17 @@ from dataclasses import dataclass, field, replace
 from drengine.actions.lookup.candidate import read_candidate, read_missing_versions
 from drengine.actions.lookup.lineage import hsm_of_key
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.actions.shapes.placement import MissingVersion
 from drengine.azure.ports import Cloud
 from drengine.common.shell import command
-from drengine.common.text import one_line
+from drengine.common.text import format_count, format_names, one_line
 from drengine.estate.azure_resources import HsmResource, find_named
-from drengine.estate.candidate_hsm import Candidate, Stage, TrustedState, describe_missing_versions
+from drengine.estate.candidate_hsm import (
+    Candidate,
+    MissingVersion,
+    Stage,
+    TrustedState,
+    describe_missing_versions,
+)
 from drengine.estate.hsm.lineage import lineage_of, lineage_of_tags
 from drengine.estate.hsm.production import advise_signature
 from drengine.estate.hsm.standby import recorded_standbys
@@ -29,7 +34,6 @@ from drengine.kit.results import read_production
 from drengine.kit.unsigned_recoveries import unsigned_successors
 from drengine.recover.planner.options import AzureState
 from drengine.recover.planner.read_keys import try_read
-from drengine.runbook.types.findings import format_count, format_names
 from drengine.runs.history.recoveries import attempts_to_recover, list_runs
 
 

@@ -16,9 +16,9 @@ from typing import Any, Final, cast
 
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import WITHOUT_RESOURCES, Listing
-from drengine.common.ids import is_same_id, region_key
 from drengine.common.times import DAY_MS, utc_seconds
 from drengine.estate.azure_resources import (
     DeletedHsm,

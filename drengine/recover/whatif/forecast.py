@@ -13,10 +13,10 @@ from drengine.actions.lookup.replacement import read_replacement
 from drengine.actions.rules.placement import NO_RECORDED_TAGS
 from drengine.actions.shapes.plan import as_discovered
 from drengine.azure.ports import Cloud
+from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import AzureError, DrError, InputError
-from drengine.common.ids import region_key
-from drengine.common.text import one_line
+from drengine.common.text import format_count, format_names, one_line
 from drengine.common.times import minutes
 from drengine.estate.azure_resources import Consumer, HsmResource, hsm_entry
 from drengine.estate.backup_folders import account_of
@@ -63,7 +63,7 @@ from drengine.recover.planner.questions import Questions
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.whatif.assumed_loss import AssumedLoss, FailedReads, LostError
 from drengine.runbook.durations import parse_duration
-from drengine.runbook.types.findings import Finding, Refusal, format_count, format_names
+from drengine.runbook.types.findings import Finding, Refusal
 from drengine.runs.history.durations import MeasuredDurations
 from drengine.runs.plans.choose_inventory import choose_inventory
 from drengine.runs.plans.from_kit import is_of_estate, kit_for_hsm

@@ -14,7 +14,6 @@ from typing import Any, Final, TypeAlias
 from drengine.common.canonical_json import Json
 from drengine.common.errors import ExpressionError, RunbookError
 from drengine.common.shell import command
-from drengine.estate.document_shapes import FileInput
 from drengine.runbook.expressions.evaluate import format_path
 from drengine.runbook.expressions.syntax import Call, Literal, Node, Reference, parse_template, walk
 from drengine.runbook.loading.check_expressions import TextContext, runbook_texts
@@ -22,7 +21,7 @@ from drengine.runbook.loading.check_whole import MAX_PARTS, error_at
 from drengine.runbook.suggest import did_you_mean, find_similar, quote_text
 from drengine.runbook.types.catalogue import Catalogue
 from drengine.runbook.types.plan_summary import UnknownMember
-from drengine.runbook.types.runbook import Discovery, InputType, Position, Runbook, Step
+from drengine.runbook.types.runbook import Discovery, FileInput, InputType, Position, Runbook, Step
 from drengine.runbook.types.shape_members import (
     alternatives,
     element_of,

@@ -9,8 +9,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from drengine.actions.shapes.network import PlannedNetwork
-from drengine.actions.shapes.plan import as_discovered
 from drengine.common.canonical_json import Json
 from drengine.runbook.graph import in_order
 from drengine.runbook.planning.draft_plan import Branch
@@ -169,13 +167,13 @@ def action_ms(branch: Branch, step: Step, spec: ActionSpec) -> int:
     If the step creates private endpoints that the plan lists, the estimate is the time for one
     endpoint times their number, because they are created one after the other.
     """
-    network = as_discovered(branch.discovery).get("network")
+    network = branch.discovery.get("network")
     if _connects_to_hsm(step, spec) and isinstance(network, Mapping):
         return spec.connection_ms * _count_endpoints(branch, step, network) or spec.expected_ms
     return spec.expected_ms
 
 
-def _count_endpoints(branch: Branch, step: Step, network: PlannedNetwork) -> int:
+def _count_endpoints(branch: Branch, step: Step, network: Mapping[str, Any]) -> int:
     """Return how many private endpoints a step creates; `network` is the discovery's result.
 
     With `only_first`, it creates those that this machine needs. If another step has `only_first`,

@@ -129,27 +129,6 @@ ANNOUNCES: Final = "announces"
 PRINCIPALS: Final = "principals"
 """The fact with the object ids that a finding mentions, so that a gate can name them."""
 
-_MOST_NAMES: Final = 10
-
-
-def format_names(names: Sequence[str]) -> str:
-    """Return names for use in a sentence: the first ten, and how many more there are."""
-    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    return f"{', '.join(names[:_MOST_NAMES])}{more}"
-
-
-def format_first(reasons: Sequence[str]) -> str:
-    """Return the first of several long reasons, and how many more there are."""
-    first, *others = reasons
-    return f"{first}, and {format_count(len(others), 'more reason')}" if others else first
-
-
-def format_count(count: int, singular: str, plural: str = "") -> str:
-    """Return a number with its noun, such as "2 keys". Give `plural` only if it is irregular."""
-    if count == 1:
-        return f"{count} {singular}"
-    return f"{count} {plural or f'{singular}s'}"
-
 
 def ok(rule: str, message: str, **facts: object) -> Finding:
     """Return the finding of a check that passed."""

@@ -9,15 +9,26 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 from drengine.common.canonical_json import Json, JsonObject, digest
 from drengine.common.ids import RunId, run_id_of
-from drengine.engine.state.first_record import RecordedCloud
 from drengine.runbook.types.plan_summary import PlanSummary
 from drengine.runbook.types.runbook import Runbook, RunClass, Step
 
 PLAN_SCHEMA = "drengine/plan/v1"
+
+
+class RecordedCloud(TypedDict):
+    """A stored `CloudIdentity`, which describes the members."""
+
+    name: str
+    tenant: str
+    subscription: str
+    principal: str
+    hsm_suffix: str
+    storage_suffix: str
+    lab: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 from drengine.common.canonical_json import Json
 from drengine.runbook.types.catalogue import COMMANDS
@@ -21,6 +21,14 @@ MOST = 1_000
 _COPY_COMMENT = re.compile(
     r"^\ufeff?# A copy of ([a-z0-9-]+) of drengine \S+(?: \(digest ([0-9a-f]+)\))?", re.MULTILINE
 )
+
+
+class FileInput(TypedDict):
+    """The value of an input of type `file` or `document`."""
+
+    path: str
+    sha256: str
+    size: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from drengine.common.shell import command
 from drengine.common.times import DAY_MS, HOUR_MS
 from drengine.engine.state.earlier_sentences import find_blocked_losses
 from drengine.engine.trust.signatures import Signer
+from drengine.estate.check_findings import INCIDENT, PROTECTION, Acceptable, AcceptedFinding, Todo
 from drengine.estate.complete_inventory import declared_gone, gone_keys, kept_resources
 from drengine.estate.consumers.key_users import UNRECOVERED_KEY
 from drengine.estate.differences.check_snapshot import LostKey, Protected
@@ -32,14 +33,9 @@ from drengine.estate.hsm.production import (
 from drengine.estate.recovery.follow_up import CONTINUE_RECOVERY
 from drengine.estate.storage_survival import NEEDS_FAILOVER
 from drengine.evidence.report.readiness import (
-    INCIDENT,
-    PROTECTION,
-    Acceptable,
-    AcceptedFinding,
     Gap,
     HsmReadiness,
     ReadinessCheck,
-    Todo,
     compare_with_previous,
     placeholder_check,
     rename_advice,

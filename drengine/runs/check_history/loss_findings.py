@@ -7,7 +7,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from drengine.common.canonical_json import sha256_hex
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms
+from drengine.estate.check_findings import Acceptable
 from drengine.estate.differences.check_snapshot import (
     LOST_KEYS,
     MISSING,
@@ -19,8 +21,6 @@ from drengine.estate.differences.check_snapshot import (
     keys_acceptance,
 )
 from drengine.estate.differences.fixes import RESTORE_NEEDS_PURGE
-from drengine.evidence.report.readiness import Acceptable
-from drengine.runbook.types.findings import format_count, format_names
 
 _MOST_SHOWN: Final = 10
 _PURGE_PERMISSION: Final = "keys/deletedKeys/read/action"

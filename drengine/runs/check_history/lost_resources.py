@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from drengine.common.shell import command
+from drengine.estate.check_findings import Acceptable
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.differences.check_snapshot import (
     FAILOVER_GROUP,
@@ -16,7 +17,7 @@ from drengine.estate.differences.check_snapshot import (
     Resource,
 )
 from drengine.estate.differences.fixes import replace_resource
-from drengine.evidence.report.readiness import Acceptable, ReadinessCheck
+from drengine.evidence.report.readiness import ReadinessCheck
 
 
 @dataclass(frozen=True, slots=True)

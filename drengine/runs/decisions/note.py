@@ -15,12 +15,12 @@ from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.errors import InputError, Locked
 from drengine.common.ids import RunId
 from drengine.common.shell import command
+from drengine.common.text import visible
 from drengine.common.times import instant_ms
 from drengine.driver.inbox import check_person_note
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.notes import SEALED, TIMES
 from drengine.engine.state.records import RecordType, Signal
-from drengine.evidence.text import visible
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT, Reporter
 from drengine.runs.append_notes import append_notes

@@ -22,15 +22,15 @@ from drengine.estate.hsm.production import advise_signature
 from drengine.estate.recovery.follow_up import accepted_missing_ids, protect_command
 from drengine.estate.recovery.outcome import MissingFacts, ProtectionFacts
 from drengine.evidence.facts.proofs import RECOVERY, protection_in
-from drengine.evidence.text import (
+from drengine.evidence.protection_text import (
     BY_SIGNATURE,
     LACKS_SIGNATURE,
     NOT_COMPARED,
-    minute,
     protected_as_of,
     protection_details,
     protection_sentence,
 )
+from drengine.evidence.text import minute
 from drengine.runs.history.recoveries import (
     follow_ups,
     later_production,

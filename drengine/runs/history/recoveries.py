@@ -27,7 +27,7 @@ from drengine.engine.state.run import (
     StepStatus,
     UndoStatus,
 )
-from drengine.estate.hsm.production import HsmSuccession, find_production
+from drengine.estate.hsm.production import HsmSuccession, find_production, overtakes
 from drengine.estate.recovery import purpose
 from drengine.estate.recovery.purpose import Purpose
 from drengine.runbook.types.findings import Findings, warn
@@ -381,17 +381,6 @@ def supersedes(later: KnownRun, earlier: KnownRun) -> bool:
     """
     is_same_hsm = bool(earlier.target) and earlier.target in (later.source, later.target)
     return is_same_hsm and _is_same_estate(later, earlier)
-
-
-def overtakes(recovered_hsm: str, open_hsms: Sequence[str]) -> bool:
-    """Return whether a later, finished recovery of an HSM makes an open recovery needless.
-
-    The index asks this about journals, and the daily check about the kit's signed outcomes.
-
-    Parameters:
-        open_hsms: the lost and the new HSM of the open recovery.
-    """
-    return recovered_hsm in open_hsms
 
 
 def _is_same_estate(later: KnownRun, earlier: KnownRun) -> bool:

@@ -10,13 +10,13 @@ from collections.abc import Iterator, Sequence
 
 from drengine.common.canonical_json import canonical
 from drengine.common.ids import RunId
+from drengine.common.json_values import mapping, text
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import StepStatus
 from drengine.estate.consumers.named_servers import SQL_SERVER_SWITCH
 from drengine.estate.recovery.purpose import SWITCHES_SQL_SERVER, steps_that
-from drengine.evidence.facts.json_fields import mapping, text
 from drengine.runs.history.task_checklist import RunTasks
 
 

@@ -14,6 +14,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from drengine.common.canonical_json import sha256_hex
+from drengine.common.json_values import objects, text, texts
+from drengine.common.text import format_names
 from drengine.common.times import utc_text
 from drengine.engine.state.run import RunState, RunStatus, StepStatus
 from drengine.engine.state.tasks import ManualTask
@@ -23,8 +25,7 @@ from drengine.estate.recovery.earlier_tasks import is_converted, is_named_in, la
 from drengine.estate.recovery.follow_up import ALL_KNOWN, CONSUMERS, EARLIER_RECOVERIES, item_id_of
 from drengine.estate.recovery.purpose import PROVES_PROTECTION, steps_that, working_groups_of
 from drengine.estate.recovery.read_tasks import tasks_of_step
-from drengine.evidence.facts.json_fields import objects, text, texts
-from drengine.runbook.types.findings import format_names
+from drengine.kit.format.records import CLOSURES
 from drengine.runbook.types.known_inputs import as_names
 from drengine.runs.history.ended_tasks import TaskEnding, find_endings, has_worked_on
 
@@ -42,9 +43,6 @@ _DATABASE_SETTINGS: Final = ("retention", "database-tags", "inventory")
 
 _UNLISTED: Final = "more"
 """The kind of the item that represents all missing items that didn't fit into the record."""
-
-CLOSURES: Final = "closures"
-"""The kit's folder of signed changes."""
 
 KEPT_CLOSURES: Final = f"kits/*/files/{CLOSURES}"
 """The pattern for the copies of that folder in a state directory."""

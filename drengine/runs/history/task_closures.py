@@ -14,21 +14,21 @@ from typing import Any, Final
 
 from drengine.common.errors import JournalDamaged
 from drengine.common.ids import RunId
+from drengine.common.json_values import objects, text
 from drengine.common.times import utc_text
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.records import Record
 from drengine.engine.trust.approval import read_approval
 from drengine.estate.signed_estate import SignedEstate
 from drengine.evidence.corrective_actions_store import changed_tasks
-from drengine.evidence.facts.json_fields import objects, text
 from drengine.host.home import kit_copy_folder
 from drengine.kit.format.chain import Chain
-from drengine.kit.format.records import verify_record
+from drengine.kit.format.records import CLOSURES, verify_record
 from drengine.kit.format.signed import untrusted
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.local_versions import read_files, read_local_chain
 from drengine.runs.history.planned_steps import UNREADABLE
-from drengine.runs.history.task_checklist import CLOSED, CLOSURES, KEPT_CLOSURES, TaskChange
+from drengine.runs.history.task_checklist import CLOSED, KEPT_CLOSURES, TaskChange
 
 _ANY_TIME_MS: Final = 10**14
 """A record's date was compared with the clock when the record was copied from the kit."""

@@ -15,11 +15,11 @@ from uuid import uuid4
 
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.shell import NextCommand
-from drengine.common.text import one_line, shorten
+from drengine.common.text import one_line, shorten, visible
 from drengine.engine.core.commands import StopReason
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import RunStatus, StepStatus
-from drengine.evidence.text import hsm_names, visible
+from drengine.evidence.text import hsm_names
 from drengine.runs.history.planned_steps import UNREADABLE
 from drengine.runs.status.brief import Ending, deadline_lines, ending_of, page_lines
 from drengine.runs.status.command_prefix import add_prefix, as_typed
@@ -29,7 +29,7 @@ from drengine.runs.status.view import RunView, step_name
 from drengine.runs.status.waits import APPROVE, CEREMONY, RunWait, ceremonies_of, waits_of
 
 if TYPE_CHECKING:
-    from drengine.evidence.report.readiness import Todo
+    from drengine.estate.check_findings import Todo
 
 _MOST_ITEMS: Final = 20
 _TITLE_WIDTH: Final = 200

@@ -12,10 +12,11 @@ from typing import Final
 from drengine.actions.inventory.take_inventory import inventory_bytes
 from drengine.actions.lookup.inventory import parse_inventory, read_inventory
 from drengine.actions.shapes.plan import as_discovered
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import Json, JsonObject
 from drengine.common.errors import DrError, InputError, InputFileError, PlanStale
 from drengine.common.files import read_file
-from drengine.common.ids import RunId, group_of, root_of
+from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.common.times import instant_ms
 from drengine.engine.journal.store import JournalStore

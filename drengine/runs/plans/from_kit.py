@@ -10,9 +10,10 @@ from typing import Any, Final
 
 from drengine.actions.lookup.inventory import read_inventory
 from drengine.common.addresses import backup_folder, hsm_name
+from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import Json, JsonObject
 from drengine.common.errors import DrError, InputError
-from drengine.common.ids import RunId, group_of
+from drengine.common.ids import RunId
 from drengine.common.secret import USER_DELEGATION
 from drengine.common.shell import command
 from drengine.common.text import strip_quotes

@@ -13,10 +13,10 @@ from typing import Final
 
 from drengine.actions.lookup.inventory import parse_inventory
 from drengine.common.addresses import hsm_name
+from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import DrError
 from drengine.common.files import read_file
-from drengine.common.ids import part_of_id
 from drengine.common.shell import command
 from drengine.estate.consumers.named_servers import server_principal
 from drengine.estate.hsm.roles import BUILT_IN

@@ -10,6 +10,7 @@ from typing import Any
 from drengine.common.errors import InputError
 from drengine.common.ids import RunId
 from drengine.common.shell import command, split_commands
+from drengine.common.text import format_count
 from drengine.common.times import utc_text
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.corrective_actions_store import (
@@ -22,7 +23,6 @@ from drengine.evidence.corrective_actions_store import (
 )
 from drengine.evidence.facts.corrective_actions import count_real_deviations
 from drengine.host.home import Home
-from drengine.runbook.types.findings import format_count
 from drengine.runs.history.task_checklist import CLOSED, PREFIX, Task
 from drengine.runs.status.command_prefix import add_prefix, task_command
 

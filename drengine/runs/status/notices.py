@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import RunId
-from drengine.common.text import one_line, shorten
+from drengine.common.text import format_count, one_line, shorten
 from drengine.common.times import utc_seconds
 from drengine.engine.core.retry import current_outage, resume_hint
 from drengine.engine.journal.store import JournalStore
@@ -31,7 +31,6 @@ from drengine.engine.state.run import (
 )
 from drengine.engine.state.run import StepStatus as S
 from drengine.estate.recovery.purpose import CREATES_HSM
-from drengine.runbook.types.findings import format_count
 from drengine.runs.history.task_checklist import DONE
 from drengine.runs.status.command_prefix import format_task
 from drengine.runs.status.view import RunView, step_name

@@ -10,7 +10,8 @@ from campaigns.faults.host import Host
 from campaigns.faults.rehearsal import COPY
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
-from drengine.estate.azure_resources import HsmResource, NewHsm, Operation, OperationState
+from drengine.engine.state.operations import Operation, OperationState
+from drengine.estate.azure_resources import HsmResource, NewHsm
 from drengine.lab import commands
 
 

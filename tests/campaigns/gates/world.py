@@ -22,7 +22,7 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.common.errors import StepFailed, UnknownOutcome
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,

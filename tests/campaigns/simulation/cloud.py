@@ -23,16 +23,15 @@ from campaigns.simulation.watch import STEP_OF
 from drengine.actions.lookup.target import host_of
 from drengine.common.errors import AzureError, UnknownOutcome
 from drengine.common.ids import RunId
-from drengine.engine.state.records import RecordType
-from drengine.estate.azure_resources import (
-    BlobItem,
-    DeletedHsm,
+from drengine.engine.state.operations import (
     Exchange,
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.records import RecordType
+from drengine.estate.azure_resources import BlobItem, DeletedHsm
 from drengine.estate.consumers.key_users import KeyUsers
 
 EPOCH_MS = 1_795_000_000_000

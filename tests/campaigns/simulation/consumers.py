@@ -15,16 +15,9 @@ from campaigns.simulation.trace import Request
 from campaigns.simulation.world import Simulation, Story
 from drengine.common.errors import AzureError
 from drengine.common.ids import child_id
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.run import RunStatus
-from drengine.estate.azure_resources import (
-    Consumer,
-    Database,
-    InstanceKey,
-    NewHsm,
-    Operation,
-    OperationKind,
-    Protector,
-)
+from drengine.estate.azure_resources import Consumer, Database, InstanceKey, NewHsm, Protector
 from drengine.estate.consumers.key_users import KeyUsers
 
 if TYPE_CHECKING:

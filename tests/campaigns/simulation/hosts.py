@@ -22,10 +22,10 @@ from drengine.common import clock
 from drengine.common.errors import NotCopied
 from drengine.common.secret import Secret
 from drengine.driver.environment import Environment, Turn
+from drengine.engine.state.operations import Exchange
 from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import RunState
-from drengine.estate.azure_resources import Exchange
 from drengine.runbook.types.plan import Plan
 
 SELDOM_MS = 600_000

@@ -15,6 +15,12 @@ from drengine.actions.lookup.target import RUN_TAG
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import Listing
 from drengine.common.times import utc_text
+from drengine.engine.state.operations import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
 from drengine.estate.azure_resources import (
     BlobItem,
     DeletedHsm,
@@ -22,10 +28,6 @@ from drengine.estate.azure_resources import (
     HsmTrace,
     NameCheck,
     NewHsm,
-    Operation,
-    OperationKind,
-    OperationState,
-    OperationStatus,
     RoleAssignment,
     TransferKey,
     find_named,

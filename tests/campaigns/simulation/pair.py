@@ -17,7 +17,8 @@ from campaigns.simulation.trace import Request
 from drengine.actions.lookup.target import instance_key_name
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId
-from drengine.estate.azure_resources import KeyVersion, Operation, OperationKind, Vault
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import KeyVersion, Vault
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

@@ -10,7 +10,8 @@ from campaigns.simulation.trace import Request
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId, child_id
 from drengine.common.times import utc_text
-from drengine.estate.azure_resources import InstanceKey, Operation, OperationKind
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import InstanceKey
 
 if TYPE_CHECKING:
     from campaigns.simulation.cloud import SimCloud

@@ -17,13 +17,12 @@ from campaigns.simulation.trace import Request
 from drengine.actions.lookup.target import host_of, instance_key_name, kid_on
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId, child_id
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
     InstanceKey,
-    Operation,
-    OperationKind,
     Protector,
 )
 from drengine.estate.consumers.key_validation import KeyValidation

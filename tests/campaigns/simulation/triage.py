@@ -13,8 +13,9 @@ from campaigns.simulation.sql import REEVALUATE_MS, SimSql
 from campaigns.simulation.trace import Request
 from campaigns.simulation.world import Simulation, Story
 from drengine.common.ids import RunId, child_id
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.run import RunStatus
-from drengine.estate.azure_resources import NewHsm, Operation, OperationKind
+from drengine.estate.azure_resources import NewHsm
 
 POINTS = 150
 

@@ -10,7 +10,7 @@ import pytest
 
 from drengine.azure.auth import AzureSession, open_session
 from drengine.azure.cloud import AzureCloud
-from drengine.estate.azure_resources import Operation, OperationState, OperationStatus
+from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.lab import commands
 
 

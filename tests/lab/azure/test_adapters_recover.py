@@ -19,13 +19,8 @@ from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.common.errors import AzureError
 from drengine.common.secret import Secret
-from drengine.estate.azure_resources import (
-    NewHsm,
-    OperationState,
-    RoleAssignment,
-    StorageTarget,
-    find_named,
-)
+from drengine.engine.state.operations import OperationState
+from drengine.estate.azure_resources import NewHsm, RoleAssignment, StorageTarget, find_named
 from drengine.lab import commands
 
 NOW_MS = 1_800_000_000_000

@@ -11,7 +11,8 @@ from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
 from drengine.azure.storage import LASTS_MS, RENEWED_MS
 from drengine.common.errors import NotAuthorized
-from drengine.estate.azure_resources import OperationState, StorageTarget
+from drengine.engine.state.operations import OperationState
+from drengine.estate.azure_resources import StorageTarget
 from drengine.lab import commands
 from drengine.lab.clock import LabHomeClock
 from drengine.lab.home import LabHome

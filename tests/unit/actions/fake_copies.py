@@ -8,17 +8,13 @@ from typing import Any
 from support.fake_reads import closed_hsm, context
 
 from drengine.common.errors import AzureError
-from drengine.estate.azure_resources import (
-    Database,
-    FailoverGroup,
-    InstanceKey,
-    KeyLoss,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
-    Protector,
 )
+from drengine.estate.azure_resources import Database, FailoverGroup, InstanceKey, KeyLoss, Protector
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances"
 HOST = "https://target.managedhsm.azure.net/keys/k"

@@ -18,15 +18,13 @@ from drengine.actions.sql.group_history import FORCED
 from drengine.actions.sql.lost_copies import Pair
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.times import utc_seconds
+from drengine.engine.state.operations import Operation, OperationKind, OperationStatus
 from drengine.engine.state.run import StepState
 from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
     InstanceKey,
-    Operation,
-    OperationKind,
-    OperationStatus,
     Permission,
     Protector,
 )

@@ -16,15 +16,8 @@ from drengine.actions.inventory.take_inventory import _list_backups
 from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import GuardError, InputError
-from drengine.estate.azure_resources import (
-    BlobItem,
-    Consumer,
-    Instance,
-    InstanceKey,
-    Operation,
-    OperationKind,
-    Protector,
-)
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import BlobItem, Consumer, Instance, InstanceKey, Protector
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import SQL_SERVER

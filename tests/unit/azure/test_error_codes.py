@@ -11,7 +11,7 @@ from drengine.azure import hsm_data, hsms, operations, storage, subscription
 from drengine.azure import sql as arm_sql
 from drengine.azure.responses import normalize_code, service_error
 from drengine.common.gather import WITHOUT_RESOURCES
-from drengine.engine.core.retry import _DENIAL_CODES
+from drengine.driver.azure_failures import _DENIAL_CODES
 from drengine.estate.azure_error_codes import SERVICE_CODES
 
 DECIDING = {

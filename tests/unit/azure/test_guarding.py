@@ -26,7 +26,8 @@ from drengine.common.errors import (
     UnknownOutcome,
 )
 from drengine.common.secret import Secret
-from drengine.estate.azure_resources import NewHsm, Operation, OperationKind, StorageTarget
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import NewHsm, StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com"

@@ -8,7 +8,7 @@ import pytest
 
 from drengine.azure.operations import status_of
 from drengine.common.errors import AzureError, DrError, UnknownOutcome
-from drengine.estate.azure_resources import Operation, OperationKind, OperationState
+from drengine.engine.state.operations import Operation, OperationKind, OperationState
 
 HSM = "https://lab--hsm.managedhsm.azure.net"
 ARM = "https://management.azure.com/subscriptions/s"

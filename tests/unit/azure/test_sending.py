@@ -7,13 +7,8 @@ import pytest
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.request_log import collect_exchanges
 from drengine.common.errors import AzureError, DrError, NotAuthorized, Throttled, UnknownOutcome
-from drengine.estate.azure_resources import (
-    NewHsm,
-    Operation,
-    OperationKind,
-    RoleAssignment,
-    StorageTarget,
-)
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import NewHsm, RoleAssignment, StorageTarget
 
 HSM = "https://lab--hsm.managedhsm.azure.net/"
 SQL = (

@@ -10,7 +10,7 @@ import pytest
 
 from drengine.cli.ceremony import init_domain
 from drengine.common.errors import AzureError, StepFailed
-from drengine.estate.azure_resources import OperationState
+from drengine.engine.state.operations import OperationState
 
 
 def hsm(status):

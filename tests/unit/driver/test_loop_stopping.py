@@ -13,11 +13,11 @@ from drengine.actions.action import Present
 from drengine.cli.progress import Lines
 from drengine.common.errors import NotCopied
 from drengine.engine.core.commands import StopReason
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.records import Signal
 from drengine.engine.state.run import RunState
 from drengine.engine.state.run import StepStatus as S
-from drengine.estate.azure_resources import Operation, OperationKind
 from drengine.runbook.types.plan import PlanPart
 from drengine.runs.status.board import board
 from drengine.runs.status.view import RunFollower, RunView

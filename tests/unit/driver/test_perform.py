@@ -29,11 +29,11 @@ from drengine.driver.create_run import create_run
 from drengine.driver.inbox import record_signals
 from drengine.engine.core.commands import StopReason
 from drengine.engine.state.notes import done_text
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.records import Signal
 from drengine.engine.state.run import RunStatus
 from drengine.engine.state.run import StepStatus as S
-from drengine.estate.azure_resources import Operation, OperationKind
 from drengine.runbook.types.findings import block
 from drengine.runbook.types.plan import PlanPart
 

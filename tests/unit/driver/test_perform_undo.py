@@ -16,16 +16,16 @@ from drengine.common.ids import RunId
 from drengine.driver.perform import check_undo, poll_undo
 from drengine.engine.core.fold import apply_undo_record
 from drengine.engine.core.retry import next_attempt_ms
-from drengine.engine.state.records import Record
-from drengine.engine.state.records import RecordType as R
-from drengine.engine.state.run import StepState, UndoStatus
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Exchange,
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.records import Record
+from drengine.engine.state.records import RecordType as R
+from drengine.engine.state.run import StepState, UndoStatus
 from drengine.runbook.types.findings import block
 from drengine.runbook.types.runbook import RetryPolicy
 

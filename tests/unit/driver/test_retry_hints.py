@@ -12,7 +12,8 @@ import drengine
 from drengine.common import errors
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.ids import RunId
-from drengine.engine.core.retry import OTHER_OPERATION_MS, error_body, findings_hint, patience_field
+from drengine.driver.azure_failures import error_body, patience_field
+from drengine.engine.core.retry import OTHER_OPERATION_MS, findings_hint
 from drengine.runbook.types.findings import block, ok
 
 ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "engine")]

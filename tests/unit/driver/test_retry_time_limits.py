@@ -11,11 +11,11 @@ from support.two_step_run import SPEC, Change, Small, told
 
 from drengine.actions.action import Absent, Busy, InProgress, Present, Verified
 from drengine.common.errors import AzureError, NotAuthorized, UnknownOutcome
+from drengine.driver.azure_failures import status_after_failed_poll
 from drengine.driver.environment import Turn
 from drengine.driver.loop import DriverOutcome
 from drengine.engine.core.commands import StopReason
-from drengine.engine.core.retry import status_after_failed_poll
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,

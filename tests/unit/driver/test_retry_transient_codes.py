@@ -6,7 +6,7 @@ import pytest
 
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId
-from drengine.engine.core.retry import error_body
+from drengine.driver.azure_failures import error_body
 
 
 @pytest.mark.parametrize(

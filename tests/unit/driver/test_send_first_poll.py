@@ -10,7 +10,7 @@ from support.two_step_run import SPEC, Change, Small
 
 from drengine.actions.action import StepContext
 from drengine.engine.core.commands import StopReason
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,

@@ -16,11 +16,12 @@ from drengine.common.errors import AzureError, Fenced, StoreFailed, UnknownOutco
 from drengine.common.ids import RunId
 from drengine.driver.loop import DriverOutcome
 from drengine.engine.core.commands import StopReason
+from drengine.engine.state.operations import Operation, OperationKind, OperationStatus
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.records import Signal
 from drengine.engine.state.run import Effect, RunStatus
 from drengine.engine.state.run import StepStatus as S
-from drengine.estate.azure_resources import HsmResource, Operation, OperationKind, OperationStatus
+from drengine.estate.azure_resources import HsmResource
 from drengine.runbook.types.catalogue import Repeat
 from drengine.runbook.types.findings import block
 from drengine.runbook.types.plan import PlanPart

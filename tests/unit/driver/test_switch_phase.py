@@ -15,7 +15,7 @@ from support.memory_store import MemoryStore
 
 from drengine.common.errors import NotAuthorized
 from drengine.common.ids import child_id
-from drengine.engine.core.retry import new_role_patience
+from drengine.driver.azure_failures import new_role_patience
 from drengine.engine.state.records import Record, RecordType
 from drengine.engine.state.run import REJECTED, RunState, RunStatus, StepState, StepStatus
 from drengine.evidence.facts.planned import CHILD_RECORDS, PlannedRuns

@@ -9,7 +9,7 @@ from support.sql_error_codes import STATUS_OF
 
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId
-from drengine.engine.core.retry import error_body
+from drengine.driver.azure_failures import error_body
 from drengine.estate.azure_error_codes import SERVICE_CODES, TABLE
 from drengine.estate.consumers.key_validation import KeyValidation
 

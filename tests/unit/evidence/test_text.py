@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import pytest
 
+from drengine.common.text import visible
 from drengine.evidence import text as words
 
 
@@ -31,9 +32,9 @@ def test_times_are_utc():
 
 
 def test_text_that_hides_or_reorders_is_written_out():
-    assert words.visible("a\u202eb\u0000c\u200bd\ufeff") == "a⟦U+202E⟧b⟦U+0000⟧c⟦U+200B⟧d⟦U+FEFF⟧"
-    assert words.visible("👨\u200d👩 a\u200db 👨\u200d") == "👨\u200d👩 a⟦U+200D⟧b 👨⟦U+200D⟧"
-    assert words.visible("zwei\nZeilen\tund ümläut 日本") == "zwei\nZeilen\tund ümläut 日本"
+    assert visible("a\u202eb\u0000c\u200bd\ufeff") == "a⟦U+202E⟧b⟦U+0000⟧c⟦U+200B⟧d⟦U+FEFF⟧"
+    assert visible("👨\u200d👩 a\u200db 👨\u200d") == "👨\u200d👩 a⟦U+200D⟧b 👨⟦U+200D⟧"
+    assert visible("zwei\nZeilen\tund ümläut 日本") == "zwei\nZeilen\tund ümläut 日本"
 
 
 def test_a_long_digest_is_shortened_visibly():

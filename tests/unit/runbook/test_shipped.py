@@ -9,7 +9,8 @@ import pytest
 
 from drengine.common.errors import AzureError
 from drengine.common.ids import RunId
-from drengine.engine.core.retry import error_body, next_attempt_ms
+from drengine.driver.azure_failures import error_body
+from drengine.engine.core.retry import next_attempt_ms
 from drengine.engine.state.run import StepState, StepStatus
 from drengine.host.runbooks.library import catalogue
 from drengine.runbook.expressions.evaluate import resolve

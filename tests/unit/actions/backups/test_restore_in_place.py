@@ -16,15 +16,13 @@ from drengine.actions.rules.failback import can_restore_earlier_backup, keys_los
 from drengine.common.canonical_json import digest
 from drengine.common.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.common.ids import RunId
-from drengine.estate.azure_resources import (
-    BlobItem,
-    KeyVersion,
-    NameCheck,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.estate.azure_resources import BlobItem, KeyVersion, NameCheck
 from drengine.runbook.types.findings import Severity
 
 ACTIVE = target(activation_status="Active")

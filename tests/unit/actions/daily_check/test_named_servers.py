@@ -9,8 +9,9 @@ import pytest
 from drengine.actions.consumers.server_tasks import find_former_host, sql_server_tasks
 from drengine.actions.daily_check.named_servers import named_server_findings
 from drengine.common.addresses import NamedHsm
+from drengine.estate.check_findings import Todo
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
-from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck, Todo
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.runbook.types.catalogue import READ_ACCESS
 from drengine.runbook.types.findings import STOPS, Severity
 

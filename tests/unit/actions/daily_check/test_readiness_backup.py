@@ -12,7 +12,7 @@ from support.fake_reads import context
 
 from drengine.actions.daily_check.readiness import BACK_UP_SOURCE
 from drengine.common.errors import AzureError
-from drengine.estate.azure_resources import (
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,

@@ -20,15 +20,14 @@ from drengine.actions.lookup.inventory import inventory_reference
 from drengine.actions.lookup.target import RUN_TAG
 from drengine.actions.registry import CATALOGUE
 from drengine.common.errors import AzureError, NotAuthorized
-from drengine.engine.state.run import WORK_LEFT, StepState, StepStatus, manual_tasks
-from drengine.estate.azure_resources import (
-    BlobItem,
-    KeyVersion,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.run import WORK_LEFT, StepState, StepStatus, manual_tasks
+from drengine.estate.azure_resources import BlobItem, KeyVersion
 from drengine.estate.backup_folders import folder_time_ms
 from drengine.estate.hsm.lineage import backups_for, lineage_of
 from drengine.runbook.types.findings import all_hold

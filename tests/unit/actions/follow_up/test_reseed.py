@@ -48,8 +48,9 @@ from drengine.actions.rules.failover import originals_are_kept, warn_of_dropped_
 from drengine.azure.activity_log import read_logged_operations
 from drengine.common.errors import AzureError, GuardError, NotAuthorized, StepFailed
 from drengine.common.times import utc_seconds
+from drengine.engine.state.operations import OperationState, OperationStatus
 from drengine.engine.state.run import Effect, StepState
-from drengine.estate.azure_resources import Database, OperationState, OperationStatus
+from drengine.estate.azure_resources import Database
 from drengine.estate.recovery.missing_resources import Next
 from drengine.runbook.types.findings import all_hold
 

@@ -47,8 +47,9 @@ from drengine.actions.sql.compare_settings import PROTECTOR_PATH
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.times import utc_seconds
+from drengine.engine.state.operations import OperationState, OperationStatus
 from drengine.estate.azure_permissions import LOCK_LEVELS, Restriction
-from drengine.estate.azure_resources import Database, OperationState, OperationStatus, Protector
+from drengine.estate.azure_resources import Database, Protector
 from drengine.estate.consumers.key_state import Cause, KeyState
 from drengine.estate.consumers.key_validation import KeyValidation
 from drengine.estate.recovery.missing_resources import ConsumerChange, Next

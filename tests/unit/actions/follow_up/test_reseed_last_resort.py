@@ -42,8 +42,9 @@ from drengine.actions.sql.group_history import FORCED, PLANNED
 from drengine.actions.sql.lost_copies import Pair
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.times import utc_seconds, utc_text
+from drengine.engine.state.operations import OperationState, OperationStatus
 from drengine.engine.state.run import StepState, manual_tasks
-from drengine.estate.azure_resources import KeyLoss, OperationState, OperationStatus
+from drengine.estate.azure_resources import KeyLoss
 from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.estate.recovery.follow_up import item_id
 from drengine.estate.recovery.missing_resources import Change, Next

@@ -16,9 +16,10 @@ from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.rules.target import adoptable
 from drengine.common.errors import GuardError, InputError
 from drengine.common.ids import RunId
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.records import Head
 from drengine.engine.state.run import Effect, RunState, RunStatus, StepState, StepStatus
-from drengine.estate.azure_resources import Operation, OperationKind, RoleAssignment
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.runbook.types.findings import all_hold
 from drengine.runbook.types.runbook import RunClass
 

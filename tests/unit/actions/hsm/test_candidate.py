@@ -23,7 +23,8 @@ from drengine.actions.lookup.planned_backup import backup_taken_at
 from drengine.actions.lookup.target import RUN_TAG, is_successor
 from drengine.actions.rules.target import candidate_is_usable
 from drengine.common.errors import AzureError, GuardError, InputError, NotAuthorized
-from drengine.estate.azure_resources import OperationState, OperationStatus, RoleAssignment
+from drengine.engine.state.operations import OperationState, OperationStatus
+from drengine.estate.azure_resources import RoleAssignment
 from drengine.estate.candidate_hsm import Stage
 from drengine.estate.hsm.roles import ADMINISTRATOR, CRYPTO_OFFICER, CRYPTO_USER
 from drengine.estate.hsm.standby import Standby

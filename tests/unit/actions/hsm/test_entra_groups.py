@@ -14,14 +14,16 @@ from drengine.actions.action import Absent
 from drengine.actions.hsm.grants import GRANT, scopes_over_role_limit
 from drengine.actions.sql.key_access import read_access
 from drengine.common.errors import NotAuthorized
-from drengine.estate.azure_resources import (
-    Database,
-    Instance,
-    KeyVersion,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
+)
+from drengine.estate.azure_resources import (
+    Database,
+    Instance,
+    KeyVersion,
     Protector,
     RoleAssignment,
 )

@@ -14,14 +14,13 @@ from drengine.actions.hsm.create import _advise_exemption
 from drengine.actions.sql.databases import REEVALUATE
 from drengine.actions.sql.switch_checks import _roles_not_restored
 from drengine.common.errors import AzureError
-from drengine.estate.azure_resources import (
-    KeyVersion,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
-    RoleAssignment,
 )
+from drengine.estate.azure_resources import KeyVersion, RoleAssignment
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
 
 MEMBER = {"id": "/mi-new", "name": "mi-new", "principals": ["p-1"], "keys": ["target_tde_v2"]}

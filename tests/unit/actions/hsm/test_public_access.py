@@ -17,7 +17,7 @@ from drengine.actions.rules.network import endpoints_prepared
 from drengine.azure.hsms import hsm_body
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.ids import RunId
-from drengine.engine.core.retry import error_body
+from drengine.driver.azure_failures import error_body
 
 PLACE = {"resource_group": "rg", "name": "target", "location": "westeurope"}
 REFUSED = NotAuthorized("Client address is not authorized", status=403)

@@ -13,14 +13,9 @@ from drengine.actions.action import Absent, Busy, InProgress, Kept, Present, Und
 from drengine.actions.hsm.undelete import RECOVER_DELETED, discover_deleted, observe_deleted
 from drengine.actions.rules.undelete import is_recovered, recoverable
 from drengine.common.errors import AzureError, GuardError, InputError
-from drengine.estate.azure_resources import (
-    DeletedHsm,
-    NameCheck,
-    Operation,
-    OperationKind,
-    OperationState,
-)
-from drengine.estate.azure_resources import OperationStatus as Status
+from drengine.engine.state.operations import Operation, OperationKind, OperationState
+from drengine.engine.state.operations import OperationStatus as Status
+from drengine.estate.azure_resources import DeletedHsm, NameCheck
 from drengine.runbook.types.findings import all_hold
 
 DELETED = DeletedHsm(

@@ -19,14 +19,13 @@ from drengine.actions.keys.plan_retirement import discover_retiring, find_consum
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.times import instant_ms, utc_ms
+from drengine.engine.state.operations import OperationState, OperationStatus
 from drengine.engine.state.run import WORK_LEFT, StepState
 from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
     KeptBackup,
-    OperationState,
-    OperationStatus,
     Permission,
 )
 from drengine.estate.consumers.kinds import DISK_SET, SQL_SERVER, STORAGE_ACCOUNT

@@ -15,15 +15,14 @@ from drengine.actions.lookup.find_hsm import find_hsm
 from drengine.actions.registry import REGISTRY
 from drengine.actions.rules.key_access import causes_of
 from drengine.common.errors import AzureError, InputError, NotAuthorized
-from drengine.engine.state.run import Effect, StepState
-from drengine.estate.azure_resources import (
-    DeletedHsm,
-    HsmTrace,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.run import Effect, StepState
+from drengine.estate.azure_resources import DeletedHsm, HsmTrace
 from drengine.estate.session_knowledge import recorded_hsm
 from drengine.runbook.types.findings import Severity
 

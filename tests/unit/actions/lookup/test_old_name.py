@@ -14,14 +14,9 @@ from drengine.actions.lookup.target import HOLDER_TAG, require_own_target
 from drengine.actions.registry import REGISTRY
 from drengine.actions.rules.catalogue import RULES
 from drengine.common.errors import AzureError, GuardError, HandedOver, NotAuthorized
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.run import Effect, StepState
-from drengine.estate.azure_resources import (
-    DeletedHsm,
-    HsmTrace,
-    NameCheck,
-    Operation,
-    OperationKind,
-)
+from drengine.estate.azure_resources import DeletedHsm, HsmTrace, NameCheck
 from drengine.runbook.types.findings import Severity, all_hold
 
 SENT_MS = 1_795_000_000_000  # 2026-11-18T11:06:40Z

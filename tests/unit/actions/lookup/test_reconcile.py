@@ -34,6 +34,12 @@ from drengine.common.canonical_json import digest
 from drengine.common.errors import AzureError, GuardError, NotAuthorized
 from drengine.common.ids import RunId
 from drengine.common.secret import Secret
+from drengine.engine.state.operations import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
 from drengine.estate.azure_resources import (
     Database,
     DeletedHsm,
@@ -43,10 +49,6 @@ from drengine.estate.azure_resources import (
     InstanceKey,
     KeyVersion,
     NameCheck,
-    Operation,
-    OperationKind,
-    OperationState,
-    OperationStatus,
     Protector,
     RoleAssignment,
     TransferKey,

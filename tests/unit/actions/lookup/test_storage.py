@@ -18,7 +18,8 @@ from drengine.actions.registry import REGISTRY
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.secret import Secret
-from drengine.estate.azure_resources import BlobItem, Operation, OperationKind, StorageAccount
+from drengine.engine.state.operations import Operation, OperationKind
+from drengine.estate.azure_resources import BlobItem, StorageAccount
 from drengine.estate.consumers.key_users import KeyUsers
 
 URL = "https://contosobackups.blob.core.windows.net/hsm"

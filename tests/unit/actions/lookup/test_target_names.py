@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
 from drengine.common.addresses import NamedHsm
+from drengine.common.azure_ids import HSM_NAME
 from drengine.common.errors import InputError
-from drengine.common.ids import HSM_NAME
 
 KID = "https://Old.managedhsm.azure.net/keys/sqlmi-tde/1a4d3b9b393c4678831ccc60def75379"
 

@@ -14,8 +14,9 @@ from drengine.actions.regions import add_region
 from drengine.actions.regions.add_region import region_changes
 from drengine.actions.rules.regions import extendable
 from drengine.common.errors import AzureError
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.run import StepStatus
-from drengine.estate.azure_resources import DeletedHsm, HsmOffer, Operation, OperationKind
+from drengine.estate.azure_resources import DeletedHsm, HsmOffer
 from drengine.estate.recovery.missing_resources import Next
 from drengine.runbook.types.findings import Severity
 

@@ -16,6 +16,12 @@ from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
 from drengine.actions.registry import REGISTRY
 from drengine.actions.rehearsal.delete_copy import observe_copy
 from drengine.common.errors import AzureError, GuardError, HandedOver, NotAuthorized, Waiting
+from drengine.engine.state.operations import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
 from drengine.engine.state.run import WORK_LEFT, Effect, StepState
 from drengine.estate.azure_resources import (
     BlobItem,
@@ -24,10 +30,6 @@ from drengine.estate.azure_resources import (
     HsmTrace,
     Instance,
     InstanceKey,
-    Operation,
-    OperationKind,
-    OperationState,
-    OperationStatus,
     Protector,
 )
 from drengine.estate.consumers.key_users import KeyUsers

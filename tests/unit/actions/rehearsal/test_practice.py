@@ -14,8 +14,9 @@ from drengine.actions.action import Absent, Present, StepContext
 from drengine.actions.lookup.inventory import inventory_reference
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import GuardError, InputFileError
+from drengine.engine.state.operations import Operation, OperationKind
 from drengine.engine.state.run import Effect, StepState
-from drengine.estate.azure_resources import DeletedHsm, NameCheck, Operation, OperationKind
+from drengine.estate.azure_resources import DeletedHsm, NameCheck
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.hsm.roles import CRYPTO_USER
 from drengine.runbook.types.findings import all_hold

@@ -18,14 +18,14 @@ from drengine.actions.lookup.hsm_update import settings_of
 from drengine.actions.registry import REGISTRY
 from drengine.actions.rehearsal.delete_copy import against_delete, against_purge
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
-from drengine.engine.state.run import WORK_LEFT, StepState
-from drengine.estate.azure_resources import (
-    DeletedHsm,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.run import WORK_LEFT, StepState
+from drengine.estate.azure_resources import DeletedHsm
 from drengine.runbook.types.findings import Severity
 
 TRY = REGISTRY.actions["practice.try_update"]

@@ -14,14 +14,13 @@ from drengine.actions.rules.failover import has_access, has_failed_over
 from drengine.actions.sql.fail_over import FAIL_OVER, observe_failover
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.traits import Trait
-from drengine.estate.azure_resources import (
-    Database,
-    FailoverGroup,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.estate.azure_resources import Database, FailoverGroup
 from drengine.runbook.types.findings import all_hold
 
 WEST, NORTH = "westeurope", "northeurope"

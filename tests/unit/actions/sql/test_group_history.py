@@ -17,17 +17,14 @@ from drengine.actions.sql.group_history import FORCED, PLANNED, observe_group_hi
 from drengine.actions.sql.lost_settings import LOST_SETTINGS, lost_listener
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.times import utc_seconds
-from drengine.engine.state.run import LOST_LISTENERS
-from drengine.estate.azure_resources import (
-    Database,
-    FailoverGroup,
-    Instance,
-    KeyLoss,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.run import LOST_LISTENERS
+from drengine.estate.azure_resources import Database, FailoverGroup, Instance, KeyLoss
 from drengine.estate.consumers.fail_back import (
     ROLE_MISMATCH,
     FailBack,

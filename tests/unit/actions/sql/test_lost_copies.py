@@ -12,14 +12,9 @@ from drengine.actions.action import Present
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import Waiting
 from drengine.common.times import instant_ms
+from drengine.engine.state.operations import OperationState
 from drengine.engine.state.tasks import task_key
-from drengine.estate.azure_resources import (
-    Database,
-    InstanceKey,
-    KeyLoss,
-    OperationState,
-    Protector,
-)
+from drengine.estate.azure_resources import Database, InstanceKey, KeyLoss, Protector
 from drengine.estate.recovery.read_tasks import tasks_in
 from drengine.runbook.types.findings import Severity, all_hold
 

@@ -17,16 +17,18 @@ from drengine.actions.action import Absent, Present
 from drengine.actions.registry import REGISTRY
 from drengine.actions.sql.groups import discover_groups
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
+from drengine.engine.state.operations import (
+    Operation,
+    OperationKind,
+    OperationState,
+    OperationStatus,
+)
 from drengine.estate.azure_resources import (
     Database,
     FailoverGroup,
     Instance,
     InstanceKey,
     KeyVersion,
-    Operation,
-    OperationKind,
-    OperationState,
-    OperationStatus,
     Protector,
 )
 from drengine.estate.consumers.key_validation import UNTESTED

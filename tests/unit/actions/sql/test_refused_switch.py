@@ -12,16 +12,13 @@ from support.fake_reads import context
 from drengine.actions.action import Absent, Present
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import AzureError, GuardError
-from drengine.estate.azure_resources import (
-    FailoverGroup,
-    InstanceKey,
-    KeyVersion,
+from drengine.engine.state.operations import (
     Operation,
     OperationKind,
     OperationState,
     OperationStatus,
-    Protector,
 )
+from drengine.estate.azure_resources import FailoverGroup, InstanceKey, KeyVersion, Protector
 from drengine.runbook.types.findings import Severity
 from drengine.runbook.types.runbook import Step, StepKind
 

@@ -10,6 +10,7 @@ import pytest
 from drengine.actions.registry import CATALOGUE as KIT_CATALOGUE
 from drengine.common.ids import RunId
 from drengine.common.installation import runbook_folder
+from drengine.driver.azure_failures import is_denied
 from drengine.engine.core.commands import (
     Append,
     Do,
@@ -19,7 +20,6 @@ from drengine.engine.core.commands import (
     StopReason,
 )
 from drengine.engine.core.decide import decide
-from drengine.engine.core.retry import is_denied
 from drengine.engine.state.records import Head
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import (

@@ -10,10 +10,11 @@ from support.memory_store import MemoryStore
 
 from drengine.actions.registry import CATALOGUE
 from drengine.actions.rules.sql import KEY_LOST
+from drengine.common.ids import task_id
 from drengine.common.times import instant_ms
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import LOST_LISTENERS
-from drengine.engine.state.tasks import SERVER_SETTINGS, ManualTask, task_id
+from drengine.engine.state.tasks import SERVER_SETTINGS, ManualTask
 from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.estate.consumers.listeners import DELETED_LISTENERS, WORKING_GROUPS
 from drengine.estate.recovery.outcome import (

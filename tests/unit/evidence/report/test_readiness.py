@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.evidence.report.readiness import ReadinessCheck, Todo
+from drengine.estate.check_findings import Todo
+from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.evidence.report.render import render_readiness
 from drengine.kit.open_work import OpenWork
 from drengine.kit.results import RunOutcome

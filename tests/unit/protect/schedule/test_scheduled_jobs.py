@@ -18,9 +18,9 @@ from support.notices import NoticesTo
 
 from drengine.common.errors import GuardError, InputError, InputFileError
 from drengine.estate.azure_resources import StorageAccount
+from drengine.estate.check_findings import Todo
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, SQL_SERVER
-from drengine.evidence.report.readiness import Todo
 from drengine.host.reporter import SILENT
 from drengine.host.sign_in import SignIn
 from drengine.kit.lock import lock_path, write_lock

@@ -15,12 +15,12 @@ from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.main import run
 from drengine.engine.state.records import RecordType
 from drengine.kit.format.members import remove
+from drengine.kit.format.records import CLOSURES
 from drengine.kit.identity import Identity, save_identity
 from drengine.kit.journals import KitCopy
 from drengine.kit.run_link import KitLink, link_to_kit
 from drengine.runs.drive import kit_transfer
 from drengine.runs.history.planned_steps import planned_steps
-from drengine.runs.history.task_checklist import CLOSURES
 from drengine.runs.notify.message import news_of
 from drengine.runs.status.view import read_run
 from drengine.web.run_page import PageContext, build_page_parts

@@ -9,7 +9,7 @@ import pytest
 from support.kits import Site, signer
 
 from drengine.common.errors import GuardError
-from drengine.evidence.report.readiness import PROTECTION, Todo
+from drengine.estate.check_findings import PROTECTION, Todo
 from drengine.kit.results import OUTCOMES, RunOutcome
 from drengine.recover.planner import open_incidents
 from drengine.recover.planner.cases import Case, Offer

@@ -26,12 +26,12 @@ from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.tasks import ManualTask
 from drengine.engine.trust.approval import ApprovalStatement, Asked
 from drengine.engine.trust.signatures import sign_envelope
+from drengine.estate.check_findings import Todo
 from drengine.estate.hsm.lineage import succession
 from drengine.estate.recovery.loss_forecast import Forecast, LossForecast
 from drengine.estate.recovery.unpurged_hsm import UnpurgedHsm
 from drengine.evidence.report.readiness import (
     ReadinessCheck,
-    Todo,
     compare_with_previous,
     gap_id,
     stopped_check,

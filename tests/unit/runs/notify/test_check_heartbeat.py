@@ -10,7 +10,8 @@ from support.kits import Site
 from support.notices import NoticesTo
 
 from drengine.common.errors import RunbookError
-from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck, Todo
+from drengine.estate.check_findings import Todo
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.config_file import load_config

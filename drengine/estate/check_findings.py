@@ -1,0 +1,130 @@
+"""Describe a finding of the daily check, its remedy, and its acceptance."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+
+from drengine.estate.complete_inventory import UNREAD
+from drengine.estate.consumers.key_users import GAP
+from drengine.evidence.text import utc
+from drengine.runbook.types.findings import STOPS, Acceptance
+
+CHECK: Final = "check"
+STANDBY: Final = "standby"
+"""The rule of findings that a refresh of the standby corrects."""
+
+PROTECTION: Final = "protection"
+"""The rule of findings about what a recovery has left unprotected."""
+
+INCIDENT: Final = "incident"
+"""The rule of the finding about a recovery that has not ended."""
+
+_REQUEST_ID_OR_TIME: Final = re.compile(
+    r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[\d.]*Z",
+    re.IGNORECASE,
+)
+"""A request's id or time. Azure Storage ends its error messages with both."""
+
+
+@dataclass(frozen=True, slots=True)
+class Todo:
+    """A finding of a readiness check, with what to do about it.
+
+    Attributes:
+        stops: whether it would make a recovery fail, or leaves unknown whether one would succeed.
+        since_ms: the first of the consecutive checks that have found it.
+    """
+
+    rule: str
+    message: str
+    advice: str
+    stops: bool = False
+    since_ms: int = 0
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether the finding leaves it unknown if a recovery would succeed.
+
+        That is so if a check stopped early, is overdue or missing, or if a recovery has not ended.
+        """
+        return self.stops and self.rule in (CHECK, INCIDENT)
+
+    @property
+    def is_gap(self) -> bool:
+        """Whether the finding says that something can't be read."""
+        return self.rule in (GAP, UNREAD)
+
+    @property
+    def identity(self) -> tuple[str, str]:
+        """The key that identifies the finding across checks: without a request's id and time."""
+        if self.is_gap:  # an id in a gap's text names a subscription or principal, so it stays
+            return self.rule, self.message
+        return self.rule, _REQUEST_ID_OR_TIME.sub("", self.message)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the finding as a JSON object."""
+        return {
+            "rule": self.rule,
+            "message": self.message,
+            "advice": self.advice,
+            STOPS: self.stops,
+            "since_ms": self.since_ms,
+        }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Acceptable(Todo):
+    """A finding that may be accepted instead of repaired.
+
+    Attributes:
+        id: what `--accept` takes: the id of a gap, resource or run, an HSM's name, or a rule.
+        key: what an acceptance is bound to.
+        until: the event that ends an acceptance.
+        offer: what the remedy says before the command that accepts it.
+        is_certain: false if it is only a remark, because a gap may explain it.
+    """
+
+    id: str
+    key: str
+    until: str
+    offer: str = "To accept it:"
+    is_certain: bool = True
+
+    def remedy(self, accept_command: str) -> str:
+        """Return how to repair the finding, followed by how to accept it."""
+        offer = f"{self.offer} {accept_command}"
+        if "\n" in self.advice:
+            return f"{self.advice}\n{offer}"
+        if self.advice and not self.advice.endswith("."):  # it ends with a command to be copied
+            return f"{self.advice}   # {offer}"
+        return f"{self.advice} {offer}".lstrip()
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the finding as a JSON object."""
+        return {**Todo.to_json(self), "id": self.id}
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedFinding:
+    """A finding that no longer counts, and is still shown."""
+
+    finding: Acceptable
+    acceptance: Acceptance
+
+    @property
+    def sentence(self) -> str:
+        """Who accepted the finding, when, and until when."""
+        who = f"{self.acceptance.by} on {utc(self.acceptance.at_ms)[:10]}"
+        return f"accepted: {self.finding.message} (by {who}, until {self.finding.until})"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the finding and its acceptance as one JSON object."""
+        return {
+            **self.finding.to_json(),
+            "by": self.acceptance.by,
+            "accepted_ms": self.acceptance.at_ms,
+            "note": self.acceptance.note,
+            "until": self.finding.until,
+        }
