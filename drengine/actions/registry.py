@@ -12,12 +12,20 @@ from dataclasses import dataclass, field
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
-from drengine.actions import declared_loss, discovery, facts, permissions, run_command
+from drengine.actions import declared_loss, discovery, permissions, run_command
 from drengine.actions.action import Action, DiscoverySpec, FactSpec, Registry
 from drengine.actions.backups import backup_and_restore, restore_in_place
 from drengine.actions.consumers import find, prove_users, repoint_consumer
 from drengine.actions.daily_check import readiness
 from drengine.actions.deliveries import NOTE, check_file, check_note
+from drengine.actions.facts import (
+    backup_folders,
+    from_inventory,
+    from_plan,
+    source_hsm,
+    sql_groups,
+    target_hsm,
+)
 from drengine.actions.follow_up import (
     closing_backup,
     code_changes_report,
@@ -74,7 +82,12 @@ MODULES: Final = (
     restore_in_place,
     closing_backup,
     discovery,
-    facts,
+    source_hsm,
+    target_hsm,
+    backup_folders,
+    from_inventory,
+    sql_groups,
+    from_plan,
     manual_tasks,
     permissions,
     run_command,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -93,7 +93,7 @@ class Terminal(Reporter):
         A terminal gets a live board, and other output gets plain lines. `quiet` shows nothing.
         """
         if self.quiet:
-            return super().following(plan, view)
+            return nullcontext(lambda *_: None)
         from drengine.cli.progress import progress_for  # noqa: PLC0415 - loads the engine
 
         return progress_for(

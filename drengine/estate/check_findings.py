@@ -1,4 +1,4 @@
-"""Describe a finding of the daily check, its remedy, and its acceptance."""
+"""Describe a finding of the daily check, with its remedy."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from typing import Any, Final
 
 from drengine.estate.complete_inventory import UNREAD
 from drengine.estate.consumers.key_users import GAP
-from drengine.evidence.text import utc
-from drengine.runbook.types.findings import STOPS, Acceptance
+from drengine.runbook.types.findings import STOPS
 
 CHECK: Final = "check"
 STANDBY: Final = "standby"
@@ -104,27 +103,3 @@ class Acceptable(Todo):
     def to_json(self) -> dict[str, Any]:
         """Return the finding as a JSON object."""
         return {**Todo.to_json(self), "id": self.id}
-
-
-@dataclass(frozen=True, slots=True)
-class AcceptedFinding:
-    """A finding that no longer counts, and is still shown."""
-
-    finding: Acceptable
-    acceptance: Acceptance
-
-    @property
-    def sentence(self) -> str:
-        """Who accepted the finding, when, and until when."""
-        who = f"{self.acceptance.by} on {utc(self.acceptance.at_ms)[:10]}"
-        return f"accepted: {self.finding.message} (by {who}, until {self.finding.until})"
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the finding and its acceptance as one JSON object."""
-        return {
-            **self.finding.to_json(),
-            "by": self.acceptance.by,
-            "accepted_ms": self.acceptance.at_ms,
-            "note": self.acceptance.note,
-            "until": self.finding.until,
-        }

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from drengine.common.shell import command
 from drengine.common.text import format_count
 from drengine.evidence.text import duration, minute
+
+if TYPE_CHECKING:
+    from drengine.estate.recovery.outcome import MissingFacts, ProtectionFacts
 
 PROTECTED_AGAIN: Final = "Protected again on"
 BY_SIGNATURE: Final = "when an operator signed the journal"

@@ -1,17 +1,14 @@
-"""How the application layer reports progress to its caller; it never prints by itself."""
+"""Report progress to the caller. Only the command line prints."""
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from threading import Event
 
     from drengine.common.ids import RunId
-    from drengine.driver.environment import Listener
-    from drengine.runbook.types.plan import Plan
-    from drengine.runs.status.view import RunView
 
 
 class Reporter:
@@ -64,14 +61,6 @@ class Reporter:
     def take_recheck(self, run: RunId) -> Event | None:  # noqa: ARG002 - for subclasses
         """If a person waits for a run's failed checks to be read again, return what to set then."""
         return None
-
-    def following(self, plan: Plan, view: RunView | None) -> AbstractContextManager[Listener]:  # noqa: ARG002 - for subclasses
-        """Return the listener that gets each new record while a run is driven.
-
-        Parameters:
-            view: the run so far; None if it is about to be created.
-        """
-        return nullcontext(lambda *_: None)
 
 
 SILENT: Final = Reporter()

@@ -20,7 +20,7 @@ from drengine.kit.identity import read_identity, save_identity
 from drengine.kit.kit import Anchor, Kit, offline_view, remembered_kits
 from drengine.kit.local_copy import remembered_chain
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.kit.storage import primary_address
 
 _FILE: Final = "known.json"

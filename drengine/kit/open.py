@@ -28,10 +28,11 @@ from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Anchor, Kit, silent_view
 from drengine.kit.known_kits import MoveRefused, admit_kit, known_kits
 from drengine.kit.local_copy import remembered_chain
+from drengine.kit.measured_durations import read_durations
 from drengine.kit.open_work import OpenWork
 from drengine.kit.options import CONFIG_FILE, FoundBy, KitOptions
+from drengine.kit.production import production_hsm_name
 from drengine.kit.remote import is_reading_replica, remote_storage, with_secondary
-from drengine.kit.results import production_hsm_name, read_durations
 from drengine.kit.storage import kit_address, primary_address
 from drengine.kit.unpack import domain_file
 

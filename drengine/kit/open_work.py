@@ -29,7 +29,8 @@ from drengine.kit.format.records import KitRecord
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.inventories import last_checked_inventory, newest_inventory
 from drengine.kit.kit import Kit
-from drengine.kit.results import OUTCOMES, RunOutcome, read_production
+from drengine.kit.production import read_production
+from drengine.kit.results import OUTCOMES, RunOutcome
 from drengine.runbook.types.findings import Acceptance
 from drengine.runbook.types.runbook import RunClass
 

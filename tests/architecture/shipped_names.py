@@ -14,7 +14,7 @@ from architecture.source import Module
 
 from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names
 
-DEFINE_THE_NAMES = ("actions/", "rules/", "lab/")
+DEFINE_THE_NAMES = ("actions/", "lab/")
 
 EXCEPTIONS = {
     "runbook": {
@@ -38,7 +38,6 @@ EXCEPTIONS = {
         "runbook/needed_outputs.py": "says which outputs need --set, without loading the actions",
         "recover/planner/estimate_duration.py": "estimates the operations that someone else began on an HSM",
         "runs/plans/follow_up.py": "finds the proof of the keys in a recovery's journal",
-        "actions/gate_wording/context.py": "the approver's sentences about what an action grants",
         "runs/plans/routine.py": "lists the changes that a routine run may make",
         "estate/recovery/unpurged_hsm.py": "the hint about an HSM that a clean-up action has yet to purge",
         "evidence/controls/predicates.py": "finds the evidence that a restore wrote",
@@ -56,7 +55,6 @@ EXCEPTIONS = {
         "evidence/report/outcome.py": "a kind of resource that has the same name as a step",
         "estate/recovery/earlier_plans.py": "the frozen lists for runs of earlier releases",
         "estate/differences/check_snapshot.py": "a rule of the daily check that has the same name as a step",
-        "actions/shapes/recovery.py": "kinds of resource that have the same names as steps",
         "runbook/loading/extension_gates.py": "an extension's approvals also cover a later shipped gate",
         "runbook/loading/extension.py": "an extension's steps also hold back later shipped steps",
     },

@@ -20,11 +20,11 @@ TYPES = {
     "forbidden": ForbiddenContract,
     "layers": LayersContract,
 }
-ROOMS = "Imports point downwards"
+LAYERS = "Imports point downwards"
 CYCLE = "No package has an import cycle"
 LAB = "The lab shares nothing"
 PURE = "Pure modules"
-CLIENTS = "Actions and the engine"
+CLIENTS = "Actions and the driver"
 LIBRARIES = "Each library has one door"
 
 
@@ -50,28 +50,32 @@ def is_kept(name, graph):
 @pytest.mark.parametrize(
     ("importer", "imported", "contract"),
     [
-        ("files", "azure", LIBRARIES),
-        ("files", "aiohttp", LIBRARIES),
+        ("common.files", "azure", LIBRARIES),
+        ("common.files", "aiohttp", LIBRARIES),
         ("ceremony", "click", LIBRARIES),
-        ("trust", "drengine.lab.server", ROOMS),
-        ("runbook.loader", "drengine.engine.journal.sqlite", ROOMS),
+        ("engine.trust", "drengine.lab.server", LAYERS),
+        ("runbook.loading.loader", "drengine.engine.journal.sqlite", LAYERS),
         ("lab.server", "drengine.common.failpoints", LAB),
         ("lab.server", "drengine.common.keyfiles.private_keys", LAB),
-        ("rules.hsm", "pathlib", PURE),
-        ("rules.hsm", "urllib", PURE),
-        ("rules.hsm", "asyncio", PURE),
-        ("rules.hsm", "shutil", PURE),
+        ("actions.rules.hsm", "pathlib", PURE),
+        ("actions.rules.hsm", "urllib", PURE),
+        ("actions.rules.hsm", "asyncio", PURE),
+        ("actions.rules.hsm", "shutil", PURE),
         ("actions.sql.protectors", "drengine.azure.rate_limits", CLIENTS),
         ("lab.hsm.state", "drengine.lab.arm.hsm", CYCLE),
-        ("app.runs.drive", "drengine.cli.output", ROOMS),
-        ("app.runs.drive", "drengine.lab.server", ROOMS),
-        ("app.runs.drive", "click", "Only the command line"),
-        ("fleet.board", "drengine.lab.server", "Pages and workers"),
+        ("runs.drive.drive", "drengine.cli.output", LAYERS),
+        ("runs.drive.drive", "drengine.lab.server", LAYERS),
+        ("runs.drive.drive", "click", LIBRARIES),
+        ("fleet.board", "drengine.lab.server", LAYERS),
+        ("web.app", "drengine.lab.server", LAYERS),
+        ("engine.core.retry", "drengine.estate.azure_error_codes", LAYERS),
+        ("actions.action", "drengine.driver.send", LAYERS),
         ("cli.output", "drengine.cli.screen", CYCLE),
     ],
 )
 def test_a_contract_refuses_an_import_that_its_name_forbids(graph, importer, imported, contract):
     assert is_kept(contract, graph)
+    assert f"drengine.{importer}" in graph.modules
     planted = deepcopy(graph)
     planted.add_import(importer=f"drengine.{importer}", imported=imported)
     assert not is_kept(contract, planted)
@@ -80,7 +84,8 @@ def test_a_contract_refuses_an_import_that_its_name_forbids(graph, importer, imp
 @pytest.mark.parametrize(
     ("package", "contract"),
     [
-        ("drengine", ROOMS),
+        ("drengine", LAYERS),
+        ("drengine.driver", "Inside the driver"),
         ("drengine.engine", "Inside the engine"),
         ("drengine.evidence", "Inside the evidence"),
         ("drengine.ceremony", "Inside the ceremony"),
@@ -95,10 +100,9 @@ def test_a_new_module_must_get_a_layer(graph, package, contract):
 def test_every_top_level_module_that_is_pure_must_stay_so(graph):
     options = options_of(PURE)
     outside = set(options["forbidden_modules"])
-    # The kit verifies signatures through `trust`, which runs ssh-keygen and openssl.
     pure = {
         module
-        for module in graph.find_children("drengine") - {"drengine.__main__", "drengine.kit"}
+        for module in graph.find_children("drengine") - {"drengine.__main__"}
         if not any(
             outside & graph.find_modules_directly_imported_by(each)
             for each in {module, *graph.find_descendants(module)}

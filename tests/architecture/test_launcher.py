@@ -141,8 +141,8 @@ def test_forks_end_with_their_launcher():
 def test_no_test_starts_drengine_without_the_launcher():
     other_installations = (
         "replay/promised/",
-        "unit/packaging/",
-        "unit/evidence/test_evidence_years",
+        "distribution/",
+        "unit/evidence/bundle/test_old_evidence",
     )
     starts = ('"-m", "' + 'drengine"', "} -m " + "drengine ")
     files = [

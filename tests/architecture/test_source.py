@@ -18,6 +18,16 @@ from drengine.common.installation import manual_pages
 
 HOME_VARIABLES = {"DRENGINE_HOME", "DRENGINE_LAB", "DRENGINE_DATABASE"}
 TERMINAL = {"print", "input", "sys.exit", "sys.stdout", "sys.stderr", "signal.signal"}
+WITHOUT_TERMINAL = (
+    "protect/",
+    "recover/",
+    "runs/",
+    "evidence/",
+    "kit/",
+    "host/",
+    "actions/",
+    "estate/",
+)
 MESSAGES_OF_OTHER_PROGRAMS = {
     "THESE PACKAGES DO NOT MATCH THE HASHES",
     "No matching distribution found",
@@ -35,7 +45,7 @@ def test_every_module_says_what_it_is_for(modules):
     assert [file for file, module in modules.items() if not ast.get_docstring(module.tree)] == []
 
 
-# The application layer gets its surroundings from its caller.
+# The packages below the command line get their surroundings from their caller.
 
 
 def test_only_the_home_and_the_lab_name_the_variables_of_a_home(modules):
@@ -58,12 +68,12 @@ def uses_terminal(node):
     return False
 
 
-def test_app_neither_prints_nor_exits_nor_handles_signals(modules):
+def test_the_packages_below_the_command_line_neither_print_nor_exit_nor_handle_signals(modules):
     assert any(map(uses_terminal, modules["cli/output.py"].nodes))
     files = {
         file
         for file, module in modules.items()
-        if file.startswith("app/") and any(map(uses_terminal, module.nodes))
+        if file.startswith(WITHOUT_TERMINAL) and any(map(uses_terminal, module.nodes))
     }
     # The sender of notifications and the supervisor of a command are programs of their own.
     assert files == {"host/notifications/send.py", "host/commands/supervisor.py"}

@@ -36,10 +36,10 @@ from drengine.host.reporter import SILENT
 from drengine.host.sign_in import SignIn
 from drengine.kit.inventories import inventory_files
 from drengine.kit.journals import kit_runs, newest_head
+from drengine.kit.measured_durations import read_durations
 from drengine.kit.messages import ReplyKind, new_replies, open_calls
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import KitOptions
-from drengine.kit.results import read_durations
 from drengine.kit.runbooks import Runbooks
 from drengine.kit.unpack import custody_proofs
 from drengine.protect.readiness.what_if import last_forecast

@@ -13,7 +13,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 
-from drengine.actions import facts as general
 from drengine.actions import permissions
 from drengine.actions.action import (
     Absent,
@@ -41,6 +40,14 @@ from drengine.actions.daily_check.explain_losses import (
 from drengine.actions.daily_check.named_servers import named_server_findings
 from drengine.actions.daily_check.redundancy import backup_identity_findings, redundancy_findings
 from drengine.actions.daily_check.standby_keys import standby_findings
+from drengine.actions.facts import (
+    backup_folders,
+    from_inventory,
+    from_plan,
+    source_hsm,
+    sql_groups,
+    target_hsm,
+)
 from drengine.actions.hsm import grants
 from drengine.actions.hsm.grants import grant_command, missing_grants
 from drengine.actions.hsm.policies import rebuild_findings
@@ -125,7 +132,18 @@ _TIMEOUT_MARGIN_MS: Final = 5 * MINUTE_MS
 _MOST_GAPS: Final = 50
 _FACTS: Final = {
     fact.name: fact
-    for module in (general, grants, storage, switch_checks, permissions)
+    for module in (
+        source_hsm,
+        target_hsm,
+        backup_folders,
+        from_inventory,
+        sql_groups,
+        from_plan,
+        grants,
+        storage,
+        switch_checks,
+        permissions,
+    )
     for fact in module.FACTS
 }
 _STORAGE_RULES: Final = ("H05", "storage-identity")

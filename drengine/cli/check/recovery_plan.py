@@ -18,7 +18,7 @@ from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.protect.recovery_plan.approval import SIGN
 from drengine.protect.recovery_plan.document import (
     RecoveryPlan,

@@ -19,7 +19,7 @@ from drengine.host.estate_tenant import follow_hsm
 from drengine.host.sign_in import SignIn
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.protect.check.daily import check_estate
 from drengine.protect.check.run import CheckJob
 from drengine.recover.incident.index import find_lost_runs

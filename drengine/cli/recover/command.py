@@ -144,6 +144,7 @@ def recover_command(
     from drengine.cli.recover.import_copy import offer_import  # noqa: PLC0415
     from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
     from drengine.protect.readiness.what_if import last_readiness, with_findings  # noqa: PLC0415
+    from drengine.recover.incident.carry_out import carry_out  # noqa: PLC0415
     from drengine.recover.incident.session import RecoverySession  # noqa: PLC0415
     from drengine.recover.planner.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
     from drengine.recover.planner.plan_request import with_runbook_file  # noqa: PLC0415
@@ -224,7 +225,7 @@ def recover_command(
             asks_gates=operator.asks_gates,
         )
         try:
-            session.carry_out(is_new=new)
+            carry_out(session, is_new=new)
         except DrError:
             # An error in a follow-up run must not hide the result of the recovery.
             if session.bundles and operator.is_text:
@@ -255,7 +256,7 @@ def _write_plan_only(operator: TerminalOperator, request: RecoverRequest, *, no_
 
 def _unfinished_incidents(home: Home, request: RecoverRequest) -> dict[str, list[KnownRun]]:
     """Return this machine's unfinished incidents; if the request names an HSM, only its own."""
-    from drengine.recover.incident.session import known_runs, unfinished_incidents  # noqa: PLC0415
+    from drengine.recover.incident.known_runs import known_runs, unfinished_incidents  # noqa: PLC0415
     from drengine.recover.planner.find_options import named_hsm  # noqa: PLC0415
 
     runs = known_runs(home, None, request.run_class)

@@ -1,6 +1,6 @@
 """Ask and print for `recover` while it plans, starts and continues runs.
 
-`recover.incident.session` calls `TerminalOperator`, and `recover.planner` calls
+`recover.incident` calls `TerminalOperator`, and `recover.planner` calls
 `TerminalQuestions`.
 """
 
@@ -53,7 +53,8 @@ from drengine.kit.journals import CopyHead
 from drengine.kit.kit import Kit
 from drengine.kit.storage import is_container
 from drengine.protect.probe.files import read_healthy_ms, read_noticed_ms
-from drengine.recover.incident.session import MissingKeyChoice, RecoverySession
+from drengine.recover.incident.operator import MissingKeyChoice
+from drengine.recover.incident.session import RecoverySession
 from drengine.recover.incident.wrap_up import write_final_report
 from drengine.recover.planner.compare_options import ChoiceNeeded
 from drengine.recover.planner.directions import Direction
@@ -94,7 +95,7 @@ _MISSING_KEY_CHOICES = {
 
 @dataclass(slots=True)
 class TerminalOperator:
-    """Implements `recover.incident.session.Operator`. Most attributes are the command's options.
+    """Implements `recover.incident.operator.Operator`. Most attributes are the command's options.
 
     Attributes:
         has_start_flag: `--start` was given.

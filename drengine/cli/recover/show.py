@@ -30,8 +30,9 @@ from drengine.estate.recovery.follow_up import ACCEPT_MISSING
 from drengine.estate.recovery.loss_forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
 from drengine.evidence.text import clock, minute
 from drengine.host.home import bundle_folder
-from drengine.recover.incident.session import RecoverySession, read_loss_lines
+from drengine.recover.incident.session import RecoverySession
 from drengine.recover.incident.summary import describe_open_tasks
+from drengine.recover.incident.switch_hsms import read_loss_lines
 from drengine.recover.planner.compare_options import OptionOutcome, UserSearch, rank_options
 from drengine.recover.planner.consumers_at_risk import label_of
 from drengine.recover.planner.find_options import RecoverySituation

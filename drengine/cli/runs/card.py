@@ -19,7 +19,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.find import require_kit
 from drengine.kit.open import read_kit
 from drengine.kit.options import FoundBy, KitOptions
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.protect.recovery_plan.document import RecoveryPlan, read_plan, write_card
 from drengine.runs.status.card import card_of_plan, card_of_run
 

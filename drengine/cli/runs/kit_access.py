@@ -52,6 +52,6 @@ def kit_access(
 
 def _record_result(kit: Kit, store: JournalStore, run: RunId, signer: Signer) -> None:
     """Queue a run's signed result in the kit, where the daily check reads it."""
-    from drengine.kit.results import record_result  # noqa: PLC0415 - only with a kit
+    from drengine.runs.history.record_in_kit import record_result  # noqa: PLC0415 - only with a kit
 
     record_result(kit, store, run, signer)

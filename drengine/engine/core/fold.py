@@ -17,13 +17,13 @@ from drengine.common.errors import JournalDamaged
 from drengine.common.fast_replace import copy_with, overwrite_fields
 from drengine.common.ids import RunId
 from drengine.engine.core.lifecycle import (
-    AFTER_OPENING,
     FOREIGN_JOURNAL_HINT,
     STEP_RECORD,
     TRIGGERS,
     UNDO_TRANSITIONS,
     next_run_status,
     next_step_status,
+    step_status_after_opening,
 )
 from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.operations import Operation
@@ -275,7 +275,7 @@ def _step_after_opening(step: StepState, at_ms: int, is_new_start: bool) -> Step
         if not is_new_start:
             return step
         return copy_with(step, {**changes, "reopened": True, **_NO_FAILURE})
-    status = AFTER_OPENING.get(step.status, step.status)
+    status = step_status_after_opening(step.status)
     if status is step.status and not (step.not_before_ms or changes or step.looks):
         return step  # nothing changes
     if step.status is StepStatus.IN_DOUBT:

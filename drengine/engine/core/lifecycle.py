@@ -1,19 +1,21 @@
 """Define the lifecycles of a step and of a run, each as one state machine.
 
-A trigger is a type of journal record. The fold's tables and `drengine explain states` are derived
-from `STEP` and `RUN`.
+A trigger is a type of journal record. The fold fires it on `STEP` or `RUN` to get the next status,
+and `drengine explain states` prints the same machines.
 
-The machines have no callbacks and hold no run's state: the driver first makes a record durable,
-and the fold then looks up the status that it leads to.
+The machines have no callbacks, because a record must be durable before anything acts on it. They
+hold no run's state either: each trigger is fired on a temporary model.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
+from functools import cache
+from types import SimpleNamespace
 from typing import Final, NamedTuple
 
-from transitions import Machine
+from transitions import Machine, MachineError
 
 from drengine.common.errors import JournalDamaged
 from drengine.engine.state.records import RecordType as R
@@ -162,21 +164,7 @@ It refuses nothing, because every journal of a released version must remain read
 person's request is allowed is decided before it is recorded, in `engine/core/signals`.
 """
 
-STEP_TABLE: Final[Mapping[tuple[R, S], S]] = {
-    (R(transition.trigger), S(transition.source)): S(transition.dest)
-    for transition in transitions_of(STEP)
-    if transition.trigger != R.RUN_OPENED
-}
-"""(record type, status) -> next status. The fold looks up every step record here."""
-
-AFTER_OPENING: Final[Mapping[S, S]] = {
-    S(transition.source): S(transition.dest)
-    for transition in transitions_of(STEP)
-    if transition.trigger == R.RUN_OPENED
-}
-"""The step statuses that change when a process opens the run."""
-
-TRIGGERS: Final[frozenset[R]] = frozenset(trigger for trigger, _ in STEP_TABLE)
+TRIGGERS: Final[frozenset[R]] = frozenset(map(R, STEP.events)) - {R.RUN_OPENED}
 """The record types that name a step and move it through its lifecycle."""
 
 UNDO_TRANSITIONS: Final[Mapping[R, tuple[tuple[U, ...], U]]] = {
@@ -193,25 +181,49 @@ The fold chooses between `RUNNING` and `CHECKING` by whether the record has an o
 """
 
 
+def _fire(machine: Machine, trigger: str, status: StrEnum, **flags: bool) -> str | None:
+    """Fire a trigger, and return the status that it leads to; None if the machine refuses it."""
+    model = SimpleNamespace(state=str(status), **flags)
+    try:
+        machine.events[trigger].trigger(model)
+    except MachineError:
+        return None
+    return str(model.state)
+
+
+# Without callbacks, a result depends only on the arguments. Long journals repeat few of them.
+@cache
+def _fire_on_step(trigger: R, status: S) -> S | None:
+    reached = _fire(STEP, trigger, status)
+    return S(reached) if reached else None
+
+
+@cache
+def _fire_on_run(trigger: str, status: RunStatus, paused: bool, rolling_back: bool) -> RunStatus:
+    reached = _fire(RUN, trigger, status, paused=paused, rolling_back=rolling_back)
+    return RunStatus(reached or status)
+
+
 def next_step_status(trigger: R, status: S, *, step: str, seq: int) -> S:
-    """Return a step's status after a record.
+    """Return a step's status after a record whose type is one of `TRIGGERS`.
 
     Raises:
         JournalDamaged: the record is not allowed in this status.
     """
-    try:
-        return STEP_TABLE[trigger, status]
-    except KeyError:
-        raise JournalDamaged(
-            f"record {seq}: `{trigger}` for step {step!r}, which is {status}: no row of the"
-            " lifecycle allows it",
-            hint=FOREIGN_JOURNAL_HINT,
-        ) from None
+    if reached := _fire_on_step(trigger, status):
+        return reached
+    raise JournalDamaged(
+        f"record {seq}: `{trigger}` for step {step!r}, which is {status}: no row of the"
+        " lifecycle allows it",
+        hint=FOREIGN_JOURNAL_HINT,
+    )
+
+
+def step_status_after_opening(status: S) -> S:
+    """Return a step's status after a process has opened its run."""
+    return _fire_on_step(R.RUN_OPENED, status) or status
 
 
 def next_run_status(trigger: str, state: RunState) -> RunStatus:
     """Return a run's status after a record; its current status if no transition applies."""
-    for transition in RUN.events[trigger].transitions.get(state.status, ()):
-        if all(getattr(state, str(condition.func)) for condition in transition.conditions):
-            return RunStatus(str(transition.dest))
-    return state.status
+    return _fire_on_run(trigger, state.status, state.paused, state.rolling_back)

@@ -19,14 +19,7 @@ from drengine.common.times import DAY_MS
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
-from drengine.estate.check_findings import (
-    CHECK,
-    INCIDENT,
-    PROTECTION,
-    STANDBY,
-    AcceptedFinding,
-    Todo,
-)
+from drengine.estate.check_findings import CHECK, INCIDENT, PROTECTION, STANDBY, Acceptable, Todo
 from drengine.estate.complete_inventory import KEPT_RESOURCES, UNSEARCHED_USERS
 from drengine.estate.consumers.key_users import CONSUMER_KEY, GAP, SUBJECT
 from drengine.estate.consumers.named_servers import SERVER_KEY
@@ -35,13 +28,37 @@ from drengine.estate.differences.replacement import REPLACED
 from drengine.estate.recovery.loss_forecast import Forecast
 from drengine.estate.recovery.purpose import TAKES_INVENTORY, Purpose, purpose_of, steps_that
 from drengine.evidence.text import utc
-from drengine.runbook.types.findings import STOPS
+from drengine.runbook.types.findings import STOPS, Acceptance
 from drengine.runbook.types.runbook import RunClass
 
 _UNKNOWN_IF_INFO: Final = (GAP, CONSUMER_KEY)
 """The rules whose remarks say that a consumer may be missed, or may lack its key."""
 
 _GUID: Final = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedFinding:
+    """A finding that no longer counts, and is still shown."""
+
+    finding: Acceptable
+    acceptance: Acceptance
+
+    @property
+    def sentence(self) -> str:
+        """Who accepted the finding, when, and until when."""
+        who = f"{self.acceptance.by} on {utc(self.acceptance.at_ms)[:10]}"
+        return f"accepted: {self.finding.message} (by {who}, until {self.finding.until})"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the finding and its acceptance as one JSON object."""
+        return {
+            **self.finding.to_json(),
+            "by": self.acceptance.by,
+            "accepted_ms": self.acceptance.at_ms,
+            "note": self.acceptance.note,
+            "until": self.finding.until,
+        }
 
 
 @dataclass(frozen=True, slots=True)

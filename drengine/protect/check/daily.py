@@ -36,7 +36,7 @@ from drengine.kit.manage_people import safety_advice
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.open_work import open_switches
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_and_storage, storage_after
+from drengine.kit.production import production_hsm_and_storage, storage_after
 from drengine.kit.storage import is_container
 from drengine.kit.unpack import absolute_reference
 from drengine.kit.unsigned_recoveries import open_recovery_times

@@ -18,7 +18,7 @@ from drengine.kit.kit import Kit
 from drengine.kit.open import KitReading, KitUse, read_kit
 from drengine.kit.open_work import IMPORT, OpenWork
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.kit.unsigned_recoveries import unsigned_incidents
 from drengine.protect.schedule.notify import queue_overdue
 from drengine.recover.incident.index import KitCopies, read_copies

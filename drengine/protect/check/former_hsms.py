@@ -17,7 +17,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.format.succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
-from drengine.kit.results import read_production, storage_after
+from drengine.kit.production import read_production, storage_after
 from drengine.recover.planner.stranded_consumers import find_stranded
 from drengine.runbook.types.plan import CloudIdentity
 

@@ -43,7 +43,7 @@ from drengine.kit.format.members import custodians
 from drengine.kit.format.version import OPERATOR, OWNER, Content, People, has_end
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import previous_inventory
-from drengine.kit.results import production_hsm_and_storage, production_hsm_name
+from drengine.kit.production import production_hsm_and_storage, production_hsm_name
 from drengine.kit.unpack import signed_runbooks
 from drengine.protect.init import check_locations, find
 from drengine.protect.init.request import InitRequest, Setup

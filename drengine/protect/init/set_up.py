@@ -47,6 +47,7 @@ from drengine.kit.lock import lock_path, write_lock
 from drengine.kit.manage_people import safety_advice
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import FoundBy
+from drengine.kit.production import production_hsm_name
 from drengine.kit.publish import (
     create_kit,
     proposed_content,
@@ -55,7 +56,6 @@ from drengine.kit.publish import (
     require_owner,
     update_file,
 )
-from drengine.kit.results import production_hsm_name
 from drengine.kit.review import changes_to_sign, new_cards_advice
 from drengine.kit.roles import gates_of, known_roles
 from drengine.kit.storage import is_container, kit_address

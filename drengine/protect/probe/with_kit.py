@@ -15,7 +15,7 @@ from drengine.kit.inventories import inventory_files
 from drengine.kit.kit import Kit
 from drengine.kit.open import KitUse, read_kit
 from drengine.kit.options import KitOptions
-from drengine.kit.results import read_production
+from drengine.kit.production import read_production
 from drengine.protect.probe.files import ProbeTarget
 from drengine.protect.probe.state import KeyStatus, ProbeResult
 from drengine.protect.schedule.notify import queue_or_send

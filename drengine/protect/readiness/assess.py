@@ -52,7 +52,8 @@ from drengine.kit.known_kits import known_kits
 from drengine.kit.open import KitReading, KitUse, open_kit, read_kit
 from drengine.kit.open_work import OpenWork
 from drengine.kit.options import FoundBy, KitOptions
-from drengine.kit.results import RunOutcome, production_hsm_name, successions, summarize_run
+from drengine.kit.production import production_hsm_name, successions
+from drengine.kit.results import RunOutcome
 from drengine.kit.retirements import Retirement, find_retirement
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.check_history.history import (
@@ -63,6 +64,7 @@ from drengine.runs.check_history.history import (
     sign_acceptances,
 )
 from drengine.runs.check_history.lost_resources import ResourceTracker
+from drengine.runs.history.record_in_kit import summarize_run
 from drengine.runs.history.recoveries import (
     KnownRun,
     closing_inventory,

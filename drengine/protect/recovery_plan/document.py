@@ -14,7 +14,7 @@ from drengine.common.errors import InputError, InputFileError
 from drengine.common.files import replace_file
 from drengine.common.times import utc_seconds
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import AcceptedFinding, Todo
+from drengine.estate.check_findings import Todo
 from drengine.estate.consumers.key_users import with_remedy
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.consumers.named_servers import NAMED_SERVER
@@ -22,7 +22,7 @@ from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.loss_forecast import Forecast
 from drengine.evidence.report.key_register import NOTE, KeyRow, key_register, register_csv
 from drengine.evidence.report.pdf import pdf_of, why_no_pdf
-from drengine.evidence.report.readiness import HsmReadiness
+from drengine.evidence.report.readiness import AcceptedFinding, HsmReadiness
 from drengine.evidence.report.render import render_page
 from drengine.host.runbooks.show import describe_runbook
 from drengine.kit.format.version import OPERATOR

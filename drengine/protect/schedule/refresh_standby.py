@@ -12,7 +12,7 @@ from drengine.estate.check_findings import Todo
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.kit.unpack import trust_folder
 from drengine.protect.readiness.standby import check_standby
 from drengine.protect.schedule.job_access import standby_group

@@ -18,7 +18,7 @@ from drengine.engine.trust.dsse import parse_json
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.check_findings import Todo
 from drengine.kit.kit import Kit
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.kit.unpack import runbook_for
 from drengine.runbook.types.runbook import Runbook
 from drengine.runs.decisions.standing_approval import (

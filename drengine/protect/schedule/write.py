@@ -36,7 +36,7 @@ from drengine.kit.identity import job_key_file, job_signer, own_folder
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
 from drengine.kit.lock import lock_path
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.kit.storage import is_container
 from drengine.kit.unpack import local_path
 from drengine.protect.init.roles import job_role

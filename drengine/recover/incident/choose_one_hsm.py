@@ -26,7 +26,7 @@ from drengine.kit.format.version import OPERATOR
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import ACCEPT, open_switches
-from drengine.kit.results import (
+from drengine.kit.production import (
     production_hsm_name,
     read_production,
     record_empty_return,

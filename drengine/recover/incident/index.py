@@ -30,13 +30,8 @@ from drengine.kit.format.succession import signed_hsms
 from drengine.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id, open_switches
-from drengine.kit.results import (
-    RunOutcome,
-    daily_check_follows,
-    daily_container,
-    read_needed_hsms,
-    read_production,
-)
+from drengine.kit.production import daily_container, read_production
+from drengine.kit.results import RunOutcome, daily_check_follows, read_needed_hsms
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.planned_steps import UNREADABLE
 from drengine.runs.history.recoveries import (

@@ -31,6 +31,7 @@ from drengine.estate.hsm.standby import inherited_standbys
 from drengine.estate.hsm.tags import choose_tags
 from drengine.estate.inventory import Inventory
 from drengine.host.connect import SignedIn
+from drengine.kit.measured_durations import MeasuredDurations
 from drengine.kit.runbooks import RunbookInUse, Runbooks
 from drengine.recover.planner.candidates import with_missing_versions
 from drengine.recover.planner.consumers_at_risk import (
@@ -74,7 +75,6 @@ from drengine.recover.planner.restore_options import RestoreOptions
 from drengine.recover.planner.stranded_consumers import Stranded
 from drengine.runbook.types.people_times import PeopleTime
 from drengine.runbook.types.runbook import RunClass
-from drengine.runs.history.durations import MeasuredDurations
 
 
 @dataclass(frozen=True, slots=True)

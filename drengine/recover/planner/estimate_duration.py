@@ -19,6 +19,7 @@ from drengine.common.times import utc_text
 from drengine.estate.candidate_hsm import CANDIDATE, Candidate, Stage
 from drengine.estate.consumers.auto_heal import NOTICE_MS, earliest_deadline_ms, latest_deadline_ms
 from drengine.host.runbooks.library import catalogue
+from drengine.kit.measured_durations import MeasuredDurations
 from drengine.kit.runbooks import RunbookInUse, Runbooks
 from drengine.recover.planner.measured_times import time_path
 from drengine.recover.planner.options import CATCH_UP, FAIL_OVER, REBUILD, TAKE_OVER
@@ -28,7 +29,6 @@ from drengine.runbook.types.people_times import PeopleTime
 from drengine.runbook.types.plan import CloudIdentity, Plan
 from drengine.runbook.types.plan_summary import PlannedLeg
 from drengine.runbook.types.runbook import InputType, Runbook, RunClass, Step
-from drengine.runs.history.durations import MeasuredDurations
 
 _PathName = Literal["critical_path", "key_path"]
 

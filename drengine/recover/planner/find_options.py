@@ -28,9 +28,8 @@ from drengine.host.reporter import SILENT, Reporter
 from drengine.host.runbooks.library import Document
 from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit
-from drengine.kit.results import read_durations
+from drengine.kit.measured_durations import read_durations
 from drengine.kit.runbooks import Runbooks
-from drengine.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.recover.planner.candidates import CandidateSearch, may_need_rebuild, with_candidates
 from drengine.recover.planner.cases import Case, Offer, Present, decide_offer
 from drengine.recover.planner.compare_options import (
@@ -102,6 +101,7 @@ from drengine.recover.planner.unknown_hsms import UnknownHsm
 from drengine.runbook.types.known_inputs import KNOWN_INPUTS
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import KnownRun
+from drengine.runs.history.unsigned_successors import serving_here, unsigned_successors
 from drengine.runs.plans.choose_inventory import ChosenInventory, choose_inventory
 from drengine.runs.plans.from_kit import kit_for_hsm
 from drengine.runs.plans.incident_time import parse_incident_time

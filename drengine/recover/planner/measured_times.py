@@ -7,11 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from drengine.kit.runbooks import RunbookInUse
-from drengine.runbook.types.people_times import PeopleTime
-from drengine.runbook.types.plan_summary import PlannedLeg
-from drengine.runbook.types.runbook import Step
-from drengine.runs.history.durations import (
+from drengine.kit.measured_durations import (
     CEREMONY,
     OPERATOR,
     START,
@@ -19,6 +15,10 @@ from drengine.runs.history.durations import (
     approval_name,
     read_real_runs,
 )
+from drengine.kit.runbooks import RunbookInUse
+from drengine.runbook.types.people_times import PeopleTime
+from drengine.runbook.types.plan_summary import PlannedLeg
+from drengine.runbook.types.runbook import Step
 
 
 @dataclass(frozen=True, slots=True)

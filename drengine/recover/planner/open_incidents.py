@@ -30,7 +30,7 @@ from drengine.host.connect import SignedIn
 from drengine.host.home import Home
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import ACCEPT, OpenWork, open_switches, serving_key
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.recover.planner.cases import Offer, find_empty_rebuild
 from drengine.recover.planner.compare_options import AssessedLoss
 from drengine.recover.planner.options import AzureState, RecoveryOption, lost_hsm

@@ -30,11 +30,11 @@ from drengine.estate.inventory import Inventory
 from drengine.host.home import Home
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import OpenWork, open_switches
-from drengine.kit.results import read_production
-from drengine.kit.unsigned_recoveries import unsigned_successors
+from drengine.kit.production import read_production
 from drengine.recover.planner.options import AzureState
 from drengine.recover.planner.read_keys import try_read
 from drengine.runs.history.recoveries import attempts_to_recover, list_runs
+from drengine.runs.history.unsigned_successors import unsigned_successors
 
 
 @dataclass(frozen=True, slots=True)

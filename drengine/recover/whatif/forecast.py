@@ -42,7 +42,7 @@ from drengine.host.home import Home
 from drengine.host.reporter import SILENT, Reporter
 from drengine.host.sign_in import SignIn
 from drengine.kit.inventories import newest_inventory
-from drengine.kit.results import read_durations
+from drengine.kit.measured_durations import MeasuredDurations, read_durations
 from drengine.recover.planner.compare_options import OptionOutcome
 from drengine.recover.planner.consumers_at_risk import label_of
 from drengine.recover.planner.estimate_duration import TimeToKey, time_to_key
@@ -64,7 +64,6 @@ from drengine.recover.planner.reader import AzureReader
 from drengine.recover.whatif.assumed_loss import AssumedLoss, FailedReads, LostError
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.types.findings import Finding, Refusal
-from drengine.runs.history.durations import MeasuredDurations
 from drengine.runs.plans.choose_inventory import choose_inventory
 from drengine.runs.plans.from_kit import is_of_estate, kit_for_hsm
 from drengine.runs.plans.make_plan import Planned, PlanRequest, make_plan

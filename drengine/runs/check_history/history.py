@@ -19,7 +19,7 @@ from drengine.common.shell import command
 from drengine.common.times import DAY_MS, HOUR_MS
 from drengine.engine.state.earlier_sentences import find_blocked_losses
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import INCIDENT, PROTECTION, Acceptable, AcceptedFinding, Todo
+from drengine.estate.check_findings import INCIDENT, PROTECTION, Acceptable, Todo
 from drengine.estate.complete_inventory import declared_gone, gone_keys, kept_resources
 from drengine.estate.consumers.key_users import UNRECOVERED_KEY
 from drengine.estate.differences.check_snapshot import LostKey, Protected
@@ -33,6 +33,7 @@ from drengine.estate.hsm.production import (
 from drengine.estate.recovery.follow_up import CONTINUE_RECOVERY
 from drengine.estate.storage_survival import NEEDS_FAILOVER
 from drengine.evidence.report.readiness import (
+    AcceptedFinding,
     Gap,
     HsmReadiness,
     ReadinessCheck,
@@ -57,14 +58,8 @@ from drengine.kit.open_work import (
     put_acceptance,
     serving_key,
 )
-from drengine.kit.results import (
-    NEEDED_HSMS,
-    RunOutcome,
-    carry_switches,
-    daily_check_follows,
-    read_needed_hsms,
-    read_production,
-)
+from drengine.kit.production import carry_switches, read_production
+from drengine.kit.results import NEEDED_HSMS, RunOutcome, daily_check_follows, read_needed_hsms
 from drengine.kit.retirements import Retirement, put_retirement, read_retirements
 from drengine.kit.unsigned_recoveries import unsigned_findings
 from drengine.runs.check_history.loss_findings import (

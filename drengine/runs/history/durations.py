@@ -1,56 +1,35 @@
-"""Name the waits for people and the total time among the durations that the kit records of a run.
-
-They are stored beside the durations of actions, under names that no action can have. Earlier
-releases refuse a record with another member, but ignore an action that they don't know.
-"""
+"""Measure how long a run's actions and people took, and record that in the kit."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import asdict
 
-from drengine.evidence.facts.time_parts import Party, divide_time
+from drengine.common.errors import DrError
+from drengine.common.ids import RunId
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.run_state import read_state
+from drengine.engine.state.run import StepStatus
+from drengine.engine.trust.signatures import Signer
+from drengine.evidence.facts.time_parts import Party, divide_time, find_undriven
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.times import find_detection
-from drengine.runbook.types.people_times import RealRun
+from drengine.kit.kit import Kit
+from drengine.kit.measured_durations import (
+    ALL_WAITS,
+    CEREMONY,
+    DURATIONS,
+    OPERATOR,
+    SINCE_LOSS,
+    START,
+    TOTAL,
+    Durations,
+    approval_name,
+)
 from drengine.runbook.types.runbook import RunClass
-
-MeasuredDurations = Mapping[str, tuple[int, str]]
-"""An action or a wait -> its duration in milliseconds, and the run in which that was measured."""
-
-CEREMONY: Final = "wait:ceremony"
-OPERATOR: Final = "wait:operator"
-START: Final = "wait:start"
-"""From noticing a loss until the run began that restored the keys."""
-
-_WAIT: Final = "wait:"
-_SINCE_LOSS: Final = "since-loss:"
-_TOTAL: Final = "total:"
-_ALL_WAITS: Final = "waits:"
-
-
-def approval_name(number: int) -> str:
-    """Return the name of the wait at a run's first, second or later gate, counted from 1.
-
-    Runbooks have different gates, but in each of them the first approver has to be reached first.
-    """
-    return f"wait:approval-{number}"
-
-
-def add_earlier(newer: MeasuredDurations, earlier: MeasuredDurations) -> MeasuredDurations:
-    """Return the newer durations, completed by those of an earlier run.
-
-    A rebuild or a rehearsal involves everyone, so it replaces all earlier waits within a run. The
-    time until a run began stays, because no rehearsal measures it. So do other runbooks' totals.
-    """
-    if CEREMONY in newer:
-        earlier = {
-            name: measured
-            for name, measured in earlier.items()
-            if name == START or not name.startswith(_WAIT)
-        }
-    return {**earlier, **newer}
+from drengine.runs.history.recoveries import earlier_attempts
 
 
 def has_real_people(facts: EvidenceFacts) -> bool:
@@ -98,23 +77,45 @@ def measure_people(
         lost_ms = facts.incident.at_ms if facts.incident.is_known else facts.loss.deleted_ms
         incident[START] = max(facts.created.at_ms - max(noticed_ms, lost_ms or 0), 0)
         is_known = facts.incident.is_known and not facts.recovery_times.lacks_keys
-        incident[_SINCE_LOSS + runbook] = until_ms - facts.incident.at_ms if is_known else 0
+        incident[SINCE_LOSS + runbook] = until_ms - facts.incident.at_ms if is_known else 0
     return {
         **waits,
         **incident,
-        _TOTAL + runbook: until_ms - facts.created.at_ms,
-        _ALL_WAITS + runbook: waits.total(),
+        TOTAL + runbook: until_ms - facts.created.at_ms,
+        ALL_WAITS + runbook: waits.total(),
     }
 
 
-def read_real_runs(durations: MeasuredDurations) -> list[RealRun]:
-    """Return the last run with real people of each runbook."""
-    real_runs = []
-    for name, (total_ms, run) in sorted(durations.items()):
-        if name.startswith(_TOTAL):
-            runbook = name.removeprefix(_TOTAL)
-            people_ms, _ = durations.get(_ALL_WAITS + runbook, (0, run))
-            since_loss_ms, loss_run = durations.get(_SINCE_LOSS + runbook, (0, run))
-            since_loss_ms = since_loss_ms if loss_run == run else 0
-            real_runs.append(RealRun(run, runbook, total_ms, people_ms, since_loss_ms))
-    return real_runs
+def record_durations(
+    kit: Kit, store: JournalStore, run: RunId, hsms: Iterable[str], signer: Signer
+) -> None:
+    """Queue the durations of a finished run and its children for `Kit.flush`."""
+    from drengine.evidence.bundle.folder import read_sources  # noqa: PLC0415 - loads the reports
+
+    try:
+        facts = read_sources(store, run).facts()
+    except DrError:  # damaged evidence measures nothing, but must not hide a recovery
+        return
+    stops = list(find_undriven(facts))
+    longest_ms: dict[str, int] = {}
+    for row in store.runs(run):
+        state = read_state(store, row.run)
+        for name, action in state.first_record.get("actions", {}).items():
+            step = state.steps[name]
+            sent_ms, ended_ms = step.intent_at_ms, step.ended_ms
+            if step.status is not StepStatus.SUCCEEDED or not sent_ms or not ended_ms:
+                continue
+            # If no process saw the operation end, its duration is unknown.
+            if not any(sent_ms < stop.to_ms <= ended_ms for stop in stops):
+                longest_ms[action] = max(ended_ms - sent_ms, longest_ms.get(action, 0))
+    # A rehearsal switches no consumer, so its keys are back once they are verified.
+    until_ms = facts.recovery_times.keys_back_ms or facts.rto.to_ms or facts.last.at_ms
+    attempts = []
+    for attempt in earlier_attempts(store, run):
+        with suppress(DrError):
+            attempts.append(read_sources(store, attempt).facts())
+    times_ms = longest_ms | measure_people(facts, until_ms, attempts)
+    if times_ms:
+        kit.put_record(
+            DURATIONS, asdict(Durations(run, list(hsms), facts.is_lab, times_ms)), signer
+        )

@@ -33,13 +33,13 @@ from drengine.kit.kit import Kit
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.open_work import ACCEPT, IMPORT, OpenWork, previous_inventory_file
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_and_storage, production_hsm_name
+from drengine.kit.production import production_hsm_and_storage, production_hsm_name
 from drengine.kit.runbooks import Runbooks
 from drengine.kit.unpack import absolute_reference, domain_file, register_folder
-from drengine.kit.unsigned_recoveries import serving_here, unsigned_successors
 from drengine.runbook.durations import parse_duration
 from drengine.runbook.inputs import typed_inputs, with_own_names
 from drengine.runbook.types.runbook import Objectives, Runbook
+from drengine.runs.history.unsigned_successors import serving_here, unsigned_successors
 from drengine.runs.plans.choose_inventory import ChosenInventory, choose_inventory, read_back_to
 from drengine.runs.plans.follow_up import (
     follows_recovery,

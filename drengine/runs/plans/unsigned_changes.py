@@ -33,16 +33,14 @@ from drengine.host.notifications.addresses import address_name
 from drengine.kit.format.call import UnverifiedStage
 from drengine.kit.inventories import is_signed_inventory
 from drengine.kit.kit import Kit
-from drengine.kit.results import production_hsm_and_storage
-from drengine.kit.unsigned_recoveries import (
-    describe_unsigned,
+from drengine.kit.production import production_hsm_and_storage
+from drengine.kit.unsigned_recoveries import describe_unsigned, recoveries_elsewhere, reported_calls
+from drengine.runbook.types.unsigned_values import Mark, MarkKind
+from drengine.runs.history.unsigned_successors import (
     newer_hsms,
     own_successions,
-    recoveries_elsewhere,
-    reported_calls,
     unsigned_successors,
 )
-from drengine.runbook.types.unsigned_values import Mark, MarkKind
 
 _MAX_ROLE_MARKS: Final = 40
 """A request must fit into one message of the kit."""

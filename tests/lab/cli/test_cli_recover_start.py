@@ -22,7 +22,7 @@ from drengine.kit.format.config import Config
 from drengine.kit.identity import identity_with_key, save_identity
 from drengine.kit.inventories import put_inventory
 from drengine.kit.open_work import OpenWork, open_switches
-from drengine.kit.results import production_hsm_name
+from drengine.kit.production import production_hsm_name
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, InstanceSpec, KeySpec, SubscriptionSpec
 from drengine.runs.status.view import read_run

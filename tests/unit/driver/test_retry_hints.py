@@ -16,7 +16,7 @@ from drengine.driver.azure_failures import error_body, patience_field
 from drengine.engine.core.retry import OTHER_OPERATION_MS, findings_hint
 from drengine.runbook.types.findings import block, ok
 
-ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "engine")]
+ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "driver", "engine/core")]
 FILES = [path for room in ROOMS for path in sorted(room.rglob("*.py"))]
 ERRORS = {name for name, each in vars(errors).items() if isinstance(each, type)}
 CHILD = RunId("r-0123456789ab/one")

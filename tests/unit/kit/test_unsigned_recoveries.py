@@ -24,7 +24,7 @@ from drengine.kit.format.call import KitCall, UnverifiedStage, sign_unverified_c
 from drengine.kit.format.members import JoinRequest, admit, change_roles
 from drengine.kit.identity import Identity, save_identity
 from drengine.kit.options import KitOptions
-from drengine.kit.results import production_hsm_and_storage, production_hsm_name
+from drengine.kit.production import production_hsm_and_storage, production_hsm_name
 from drengine.kit.run_link import KitLink, link_to_kit
 from drengine.kit.unsigned_recoveries import open_recovery_times, unsigned_incidents
 from drengine.protect.check import daily

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from support.fake_reads import context
 
-from drengine.actions import facts
+from drengine.actions.facts import target_hsm
+from drengine.actions.facts.target_hsm import observe_restore_blob
 from drengine.runbook.types.runbook import Delivery, Step, StepKind
 
 
@@ -25,12 +26,12 @@ def test_the_restore_blob_is_found_among_other_deliveries(monkeypatch, kinds, ch
     def inspect(data):
         return SimpleNamespace(sha256=data, size_bytes=1, exchange_x5t_256="x")
 
-    monkeypatch.setattr(facts, "inspect_restore_blob", inspect)
+    monkeypatch.setattr(target_hsm, "inspect_restore_blob", inspect)
     ctx = context(
         None,
         steps=[Step(one, StepKind.DELIVERY, delivery=Delivery(kinds[one], {})) for one in kinds],
         outputs={one: {"sha256": f"of {one}", "size": 1} for one in kinds},
     )
     ctx = replace(ctx, objects=SimpleNamespace(get_object=str))
-    found = asyncio.run(facts.observe_restore_blob(ctx))
+    found = asyncio.run(observe_restore_blob(ctx))
     assert (found["step"], found["sha256"]) == (chosen, f"of {chosen}")

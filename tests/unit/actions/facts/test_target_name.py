@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from support.fake_reads import context
 
-from drengine.actions.facts import RUN_TAG, observe_target_name
+from drengine.actions.facts.target_hsm import observe_target_name
+from drengine.actions.lookup.target import RUN_TAG
 from drengine.common.errors import AzureError
 
 

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from drengine.actions.sqlserver.scripts import literal, render_scripts
 
-REFERENCES = Path(__file__).parent / "sqlserver"
+REFERENCES = Path(__file__).parent
 STANDALONE = {
     "name": "SQL01-PROD",
     "instance": r"SQL01\PROD",

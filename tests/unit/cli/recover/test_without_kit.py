@@ -17,8 +17,10 @@ from drengine.host.sign_in import SignIn
 from drengine.kit import known_kits
 from drengine.kit.find import knows_kit
 from drengine.recover.incident import wrap_up
+from drengine.recover.incident.follow_up import start_follow_up
+from drengine.recover.incident.known_runs import unfinished_incidents
 from drengine.recover.incident.next_action import NextAction
-from drengine.recover.incident.session import RecoverySession, unfinished_incidents
+from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.runs.drive.options import Outputs, Start
 from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
@@ -71,7 +73,7 @@ def test_a_recovery_with_approvers_gets_no_unsigned_follow_up():
     )
     session.runs = [FINISHED]
     with pytest.raises(GuardError) as refused:
-        session._start_follow_up(NextAction.PROTECT)
+        start_follow_up(session, NextAction.PROTECT)
     assert "--approvers" in refused.value.hint
     session.operator.drive.assert_not_called()
 

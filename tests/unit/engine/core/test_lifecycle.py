@@ -14,15 +14,14 @@ from drengine.common.ids import RunId
 from drengine.engine.core.decide import _DECIDE_BY_STATUS
 from drengine.engine.core.fold import RUN_CHANGES, preview
 from drengine.engine.core.lifecycle import (
-    AFTER_OPENING,
     RUN,
     STEP,
     STEP_RECORD,
-    STEP_TABLE,
     TRIGGERS,
     UNDO_TRANSITIONS,
     next_run_status,
     next_step_status,
+    step_status_after_opening,
     transitions_of,
 )
 from drengine.engine.state.records import Draft, Head
@@ -31,6 +30,33 @@ from drengine.engine.state.run import RunState, RunStatus, StepState
 from drengine.engine.state.run import StepStatus as S
 from drengine.engine.state.run import UndoStatus as U
 from drengine.runbook.types.runbook import RunClass
+
+STEP_TABLE = {
+    (R(row.trigger), S(row.source)): S(row.dest)
+    for row in transitions_of(STEP)
+    if row.trigger != R.RUN_OPENED
+}
+AFTER_OPENING = {
+    status: step_status_after_opening(status)
+    for status in S
+    if step_status_after_opening(status) is not status
+}
+
+
+def test_a_fired_trigger_leads_where_the_printed_lifecycle_says():
+    fired = {row: next_step_status(*row, step="x", seq=1) for row in STEP_TABLE}
+    assert fired == STEP_TABLE
+
+
+@pytest.mark.parametrize("machine", [STEP, RUN], ids=["step", "run"])
+def test_a_machine_has_no_callback_that_could_act_before_a_record_is_durable(machine):
+    callbacks = [*machine.prepare_event, *machine.finalize_event, *machine.on_final]
+    callbacks += [*machine.before_state_change, *machine.after_state_change, *machine.on_exception]
+    for state in machine.states.values():
+        callbacks += [*state.on_enter, *state.on_exit]
+    for transition in machine.get_transitions():
+        callbacks += [*transition.prepare, *transition.before, *transition.after]
+    assert callbacks == []
 
 
 def test_a_record_leads_a_step_from_one_status_to_at_most_one_other():

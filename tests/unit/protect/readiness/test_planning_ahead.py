@@ -10,7 +10,7 @@ from support import kits
 from drengine.common.times import typed_ms
 from drengine.estate.recovery.loss_forecast import SECOND_CONTAINER_UNREAD, Forecast, LossForecast
 from drengine.host.sign_in import SignIn
-from drengine.kit.results import Durations, read_durations
+from drengine.kit.measured_durations import Durations, read_durations
 from drengine.protect.check import daily as ahead
 from drengine.protect.readiness import what_if
 from drengine.protect.recovery_plan.approval import PlanApproval, last_approval, put_approval

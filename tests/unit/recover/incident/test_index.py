@@ -27,17 +27,17 @@ from drengine.kit.format.members import remove
 from drengine.kit.journals import KitCopy
 from drengine.kit.messages import queue_call
 from drengine.kit.open import KitUse
-from drengine.kit.results import record_result
 from drengine.kit.storage import Folder
 from drengine.protect.check import estate_status
 from drengine.recover.incident import summary
 from drengine.recover.incident.index import IncidentState, find_lost_runs, open_index
+from drengine.recover.incident.known_runs import known_runs
 from drengine.recover.incident.next_action import Health, NextAction, next_action
-from drengine.recover.incident.session import known_runs
 from drengine.recover.incident.watch import IncidentWatch, UnlockedKey, find_open_run
 from drengine.runs.check_history.history import HsmHistory, accept
 from drengine.runs.decisions.waiting import open_gates
 from drengine.runs.history.protection import protection_of
+from drengine.runs.history.record_in_kit import record_result
 from drengine.runs.history.recoveries import earlier_attempts, earlier_recoveries
 from drengine.runs.status.view import read_run
 

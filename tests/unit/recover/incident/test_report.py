@@ -19,8 +19,8 @@ from unit.evidence.incident_night import TASK, night, shown
 from drengine.evidence.report.outcome import losses_of, reservation
 from drengine.host.home import bundle_folder
 from drengine.kit.journals import KitCopy
-from drengine.kit.results import record_result
 from drengine.recover.incident.wrap_up import write_final_report
+from drengine.runs.history.record_in_kit import record_result
 from drengine.runs.history.recoveries import list_runs
 from drengine.runs.reports.seal import SealOptions, seal
 from drengine.runs.status.result import verdict_of

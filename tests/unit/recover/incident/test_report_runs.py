@@ -9,8 +9,8 @@ from support.told_estate import ELSEWHERE, INCIDENT, RECOVERY
 from unit.evidence.incident_night import TASK, night, shown
 
 from drengine.kit.journals import KitCopy
-from drengine.kit.results import record_result
 from drengine.runs.check_history.history import accept
+from drengine.runs.history.record_in_kit import record_result
 
 __all__ = ["night"]  # a fixture
 

@@ -18,8 +18,10 @@ from drengine.estate.consumers.outage import InaccessibleDatabase
 from drengine.estate.recovery.follow_up import accepted_missing_ids
 from drengine.host.home import bundle_folder
 from drengine.host.reporter import SILENT
-from drengine.recover.incident import session as module
+from drengine.recover.incident import carry_out, drive_runs, new_outage, resume
 from drengine.recover.incident.next_action import Health
+from drengine.recover.incident.operator import MissingKeyChoice
+from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.recover.planner.options import AzureState
 from drengine.recover.planner.questions import check_values
@@ -32,7 +34,7 @@ def session(tmp_path):
     home = MagicMock(folder=tmp_path)
     home.clock().now_ms.return_value = 2 * 86_400_000
     request = RecoverRequest("old", "", (), RunClass.INCIDENT, {})
-    started = module.RecoverySession(home, request, "old", Mock(), Mock(), Mock(), SILENT)
+    started = RecoverySession(home, request, "old", Mock(), Mock(), Mock(), SILENT)
     started.operator.has_stopped_for_return = False
     return started
 
@@ -51,11 +53,11 @@ def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=()):
         view.root.status = ends if run == "r-1" else RunStatus.WAITING
         return Mock(view=view)
 
-    monkeypatch.setattr(module, "known_runs", lambda *_: list(runs))
-    monkeypatch.setattr(module, "read_run", lambda *_: view)
-    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: list(runs))
+    monkeypatch.setattr(resume, "read_run", lambda *_: view)
+    monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     session.operator.drive, session.operator.choose_plan.return_value = drive, None
-    session.carry_out()
+    carry_out.carry_out(session)
     return [call.args[1].runbook for call in plan.call_args_list]
 
 
@@ -78,7 +80,7 @@ def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered
     session, monkeypatch
 ):
     monkeypatch.setattr(
-        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+        drive_runs, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
     )
     steps = [failed_step(RunStatus.ROLLED_BACK)]
     continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
@@ -115,9 +117,9 @@ def test_a_run_that_can_get_past_a_rolled_back_child_continues(
 @pytest.mark.parametrize(
     ("choice", "cancelled", "drives"),
     [
-        (module.MissingKeyChoice.LEAVE_OUT, ["r-1/groups/fog"], 2),
-        (module.MissingKeyChoice.CONTINUE, [], 2),
-        (module.MissingKeyChoice.CANCEL, ["r-1"], 1),
+        (MissingKeyChoice.LEAVE_OUT, ["r-1/groups/fog"], 2),
+        (MissingKeyChoice.CONTINUE, [], 2),
+        (MissingKeyChoice.CANCEL, ["r-1"], 1),
         (None, [], 1),
     ],
 )
@@ -132,24 +134,24 @@ def test_a_run_that_stops_for_a_missing_key_does_what_the_operator_chooses(
     session.operator.choose_for_missing_keys.return_value = choice
     cancel = Mock(return_value=Mock(remaining_changes=()))
     ended = Mock(root=Mock(status=RunStatus.CANCELLED))
-    monkeypatch.setattr(module, "cancel_run", cancel)
-    monkeypatch.setattr(module, "read_run", lambda *_: ended)
-    monkeypatch.setattr(module, "known_runs", lambda *_: [])
+    monkeypatch.setattr(drive_runs, "cancel_run", cancel)
+    monkeypatch.setattr(drive_runs, "read_run", lambda *_: ended)
+    monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: [])
     monkeypatch.setattr(
-        module, "list_consumers_without_key", lambda _: [Mock(run="r-1/groups/fog")]
+        drive_runs, "list_consumers_without_key", lambda _: [Mock(run="r-1/groups/fog")]
     )
-    assert session._drive("r-1") is (choice is module.MissingKeyChoice.CANCEL)
+    assert drive_runs.drive_run(session, "r-1") is (choice is MissingKeyChoice.CANCEL)
     assert [call.args[2] for call in cancel.call_args_list] == cancelled
     assert session.operator.drive.call_count == drives
 
 
 def test_the_databases_of_an_instance_that_was_left_out_are_no_new_outage(session, monkeypatch):
     view = Mock(root=Mock(steps={"databases": Mock(outputs={"without_key": ["/x/a"]})}))
-    monkeypatch.setattr(module, "read_run", lambda *_: view)
-    monkeypatch.setattr(module, "read_secondaries_left_down", lambda *_: (set(), 0))
+    monkeypatch.setattr(new_outage, "read_run", lambda *_: view)
+    monkeypatch.setattr(new_outage, "read_secondaries_left_down", lambda *_: (set(), 0))
     session.runs = [RECOVERY]
     down = [InaccessibleDatabase("a", "app"), InaccessibleDatabase("b", "app")]
-    assert session._databases_in_new_outage(RECOVERY, down) == ["b/app"]
+    assert new_outage._databases_in_new_outage(session, RECOVERY, down) == ["b/app"]
 
 
 def test_evidence_that_fails_verification_is_not_called_unsealed(session, tmp_path, capsys):
@@ -180,13 +182,15 @@ def leave_role_out(session, monkeypatch, follow_up):
         states={},
         inbox=(),
     )
-    monkeypatch.setattr(module, "known_runs", lambda *_: [RECOVERY, follow_up])
-    monkeypatch.setattr(module, "read_run", lambda *_: view)
-    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
-    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    monkeypatch.setattr(
+        "drengine.recover.incident.session.known_runs", lambda *_: [RECOVERY, follow_up]
+    )
+    monkeypatch.setattr(resume, "read_run", lambda *_: view)
+    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     session.operator.agrees = lambda _, unattended: unattended
     session.operator.keeps_run.side_effect = GuardError("a script isn't asked")
-    session.carry_out()
+    carry_out.carry_out(session)
     return [call.args[1].inputs for call in plan.call_args_list]
 
 
@@ -195,10 +199,10 @@ def test_after_no_to_another_try_only_the_runs_of_this_machine_are_sealed(
     session, monkeypatch, is_imported, sealed
 ):
     runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
-    monkeypatch.setattr(module, "known_runs", lambda *_: runs)
-    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
-    session.operator.agrees.return_value, session._has_imported = False, is_imported
-    session.carry_out()
+    monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: runs)
+    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    session.operator.agrees.return_value, session.has_imported = False, is_imported
+    carry_out.carry_out(session)
     assert list(session.bundles) == sealed
 
 
@@ -241,9 +245,7 @@ def test_an_item_is_wanted_again_only_if_leaving_it_out_was_rejected(fact, ids):
 
 
 def test_a_mistyped_id_is_refused_before_anyone_is_asked_to_cancel_a_run(session, monkeypatch):
-    monkeypatch.setattr(
-        module.RecoverySession, "_plan_follow_up", Mock(side_effect=InputError("no item"))
-    )
+    monkeypatch.setattr(resume, "plan_follow_up", Mock(side_effect=InputError("no item")))
     with pytest.raises(InputError):
         leave_role_out(session, monkeypatch, FOLLOW_UP)
     session.operator.keeps_run.assert_not_called()
@@ -255,14 +257,14 @@ def test_a_follow_up_from_before_the_new_outage_is_replaced(
 ):
     triage = replace(RECOVERY, run="r-3", created_ms=2 * 86_400_000)
     runs = [RECOVERY, replace(FOLLOW_UP, accepted={ROLE}), triage]
-    monkeypatch.setattr(module, "known_runs", lambda *_: runs)
-    monkeypatch.setattr(module.RecoverySession, "_read_health", lambda *_: Health.SERVES)
-    monkeypatch.setattr(module, "make_plan", plan := Mock())
+    monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: runs)
+    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     monkeypatch.setattr(
-        module, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+        drive_runs, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
     )
     session.operator.agrees.return_value = agrees
-    session.carry_out()
+    carry_out.carry_out(session)
     assert [call.args[2] for call in cancel.call_args_list] == cancelled
     assert plan.call_args.args[1].inputs == {"recovery": "r-3", "accept_missing": [ROLE]}
 
@@ -288,10 +290,10 @@ def test_a_consumer_that_had_its_key_and_is_known_to_lack_it_is_a_new_outage(
         live=[target(name="old", activation_status="Active")],
         key_states=[(disks, KeyState(cause, ""))],
     )
-    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
-    monkeypatch.setattr(module, "read_left_without_key", lambda *_: never_back)
+    monkeypatch.setattr(new_outage, "read_hsm", lambda *_: azure)
+    monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: never_back)
     session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=is_protected)]
-    assert session._read_health(RECOVERY) is health
+    assert new_outage.read_health(session, RECOVERY) is health
 
 
 @pytest.mark.parametrize(
@@ -301,10 +303,13 @@ def test_a_consumer_that_was_switched_after_the_recovery_can_have_a_new_outage(
     session, monkeypatch, cause, count
 ):
     disks = Consumer("/Disks", DISK_SET, "disks", "g", "westeurope", "s", "")
-    monkeypatch.setattr(module, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
+    monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
     rebuild = replace(RECOVERY, source="old", target="new")
     session.runs = [rebuild, FOLLOW_UP]
-    assert len(session._consumers_in_new_outage(rebuild, [(disks, KeyState(cause, ""))])) == count
+    assert (
+        len(new_outage._consumers_in_new_outage(session, rebuild, [(disks, KeyState(cause, ""))]))
+        == count
+    )
 
 
 def test_a_new_outage_names_each_instance_once(session, monkeypatch):
@@ -315,10 +320,10 @@ def test_a_new_outage_names_each_instance_once(session, monkeypatch):
         inaccessible={RECOVERY.target: [InaccessibleDatabase("a", "app")]},
         key_states=[(instance, KeyState(Cause.NO_ROLE, "")) for instance in instances],
     )
-    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    monkeypatch.setattr(new_outage, "read_hsm", lambda *_: azure)
     session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True, is_protected=True)]
     session.reporter = Mock()
-    session._read_health(RECOVERY)
+    new_outage.read_health(session, RECOVERY)
     shown = [call.args[0] for call in session.reporter.warning.call_args_list]
     assert [line.rpartition(": ")[2] for line in shown] == ["a/app.", "SQL managed instance b."]
 
@@ -328,10 +333,10 @@ def test_another_target_after_a_recovery_is_not_ignored_silently(
     session, monkeypatch, wanted, warnings
 ):
     azure = AzureState(Mock(), live=[target(name=RECOVERY.target, activation_status="Active")])
-    monkeypatch.setattr(module, "read_hsm", lambda *_: azure)
+    monkeypatch.setattr(new_outage, "read_hsm", lambda *_: azure)
     session.request = replace(session.request, inputs={"target_hsm": wanted})
     session.runs, session.reporter = [RECOVERY], Mock()
-    assert session._read_health(RECOVERY) is Health.SERVES
+    assert new_outage.read_health(session, RECOVERY) is Health.SERVES
     shown = [call.args[0] for call in session.reporter.warning.call_args_list]
     assert ["plan mhsm-failback" in line for line in shown] == [True] * warnings
 
@@ -358,6 +363,6 @@ def test_an_open_run_does_not_silently_ignore_another_domain_or_backup(
     session.runs = [run]
     session.request = replace(session.request, inputs=given)
 
-    session._ask_to_abandon(run, Mock(steps=[], steps_of_open_runs=()))
+    resume._ask_to_abandon(session, run, Mock(steps=[], steps_of_open_runs=()))
 
     assert session.operator.keeps_run.called is is_asked

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from drengine.estate.recovery.loss_forecast import OPEN, Forecast, LossForecast
+from drengine.kit.measured_durations import add_earlier
 from drengine.kit.runbooks import Runbooks
 from drengine.protect.readiness.what_if import forecast_findings, forecast_remarks
 from drengine.recover.planner.compare_options import OptionOutcome, rank_options
 from drengine.recover.planner.estimate_duration import USUAL, time_to_key
 from drengine.recover.planner.measured_times import time_path
 from drengine.recover.planner.options import REBUILD, UNDELETE, RecoveryOption
-from drengine.runs.history.durations import add_earlier
 
 MINUTE = 60_000
 LEGS = [

@@ -45,7 +45,13 @@ from drengine.kit.inventories import put_inventory
 from drengine.kit.open import KitUse
 from drengine.kit.open_work import find_uncompared_inventory, open_switches, previous_inventory
 from drengine.kit.options import KitOptions
-from drengine.kit.results import OUTCOMES, RunOutcome, production_hsm_and_storage, read_needed_hsms
+from drengine.kit.production import (
+    production_hsm_and_storage,
+    production_hsm_name,
+    record_empty_return,
+    record_return,
+)
+from drengine.kit.results import OUTCOMES, RunOutcome, read_needed_hsms
 from drengine.kit.retirements import Retirement, put_retirement, read_retirements
 from drengine.protect.check import daily, findings, former_hsms, hsms_with_own_keys
 from drengine.protect.check.estate_status import estate_status
@@ -836,7 +842,7 @@ def test_a_switch_is_backed_up_and_a_return_needs_a_former_production_hsm(site, 
     assert served(site).hsm == "second"
     assert [other["hsm"] for other in back_up_others(site)] == [target]
     with site.open() as kit:
-        results.record_return(kit, "second", target, signer("otto"))
+        record_return(kit, "second", target, signer("otto"))
         kit.flush()
     assert served(site).hsm == production
 
@@ -847,7 +853,7 @@ def test_a_return_is_dated_after_a_switch_of_the_same_millisecond(site):
     with site.open() as kit:
         (switch,) = kit.records("switches")
         with patch.object(type(kit.home), "clock", return_value=Mock(now_ms=lambda: switch.at_ms)):
-            results.record_return(kit, "second", HSM, signer("otto"))
+            record_return(kit, "second", HSM, signer("otto"))
             kit.flush()
             assert [record.at_ms - switch.at_ms for record in kit.records("switches")] == [1, 0]
 
@@ -859,8 +865,8 @@ def test_a_return_needs_an_approval_even_if_no_consumer_was_switched(site):
     with site.open() as kit, patch.object(choose_one_hsm, "_is_recorded_hsm", return_value=True):
         assert choose_one_hsm.return_lacks_approval(kit, "second", first)
         assert not choose_one_hsm.return_lacks_approval(kit, "third", first)
-        results.record_return(kit, "second", HSM, signer("otto"))
-        assert results.production_hsm_name(kit) == "second"
+        record_return(kit, "second", HSM, signer("otto"))
+        assert production_hsm_name(kit) == "second"
     recover(site, "second", HSM, folder="switches", action="proof.databases")
     with site.open() as kit, patch.object(choose_one_hsm, "_is_recorded_hsm", return_value=True):
         assert not choose_one_hsm.return_lacks_approval(kit, "second", first)
@@ -877,7 +883,7 @@ def test_an_approved_switch_of_nothing_returns_to_a_former_hsm(site, approver, t
     )
     store = Mock(runs=lambda _: [Mock(run=RUN)], lines=lambda _: [journal])
     with site.open() as kit:
-        results.record_empty_return(kit, store, RUN, signer("otto"))
+        record_empty_return(kit, store, RUN, signer("otto"))
         kit.flush()
     assert served(site).hsm == production
 

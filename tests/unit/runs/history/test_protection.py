@@ -28,10 +28,10 @@ from drengine.evidence.report.summary import IRREVERSIBLE, irreversible_requests
 from drengine.host.home import Home
 from drengine.kit.format.members import remove
 from drengine.kit.identity import Identity, save_identity
-from drengine.kit.results import summarize_run
 from drengine.runs.drive.drive import DriveResult
 from drengine.runs.history.planned_steps import planned_steps
 from drengine.runs.history.protection import ProtectionStage, protection_of, waits_for_signature
+from drengine.runs.history.record_in_kit import summarize_run
 from drengine.runs.history.run_marks import note_signature
 from drengine.runs.reports.report import actions_document, report_page
 from drengine.runs.status.result import protection_json, result_from_evidence

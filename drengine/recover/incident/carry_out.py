@@ -1,0 +1,108 @@
+"""Carry a recovery through all its runbooks, from wherever it is now.
+
+`carry_out` repeats one decision: it reads the runs, asks `next_action` what follows, and does that.
+The functions that may start or drive a run return whether the session continues.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from drengine.recover.incident.drive_runs import start_plan
+from drengine.recover.incident.follow_up import should_start_follow_up, start_follow_up
+from drengine.recover.incident.new_outage import read_health
+from drengine.recover.incident.next_action import NextAction, next_action
+from drengine.recover.incident.resume import resume_run
+from drengine.recover.incident.session import RecoverySession
+from drengine.recover.incident.switch_hsms import (
+    ask_about_open_switch,
+    ask_about_return,
+    choose_direction,
+    follow_direction,
+)
+from drengine.recover.planner.directions import DirectionNeeded
+from drengine.recover.planner.options import CATCH_UP, TAKE_OVER
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import IncidentRunKind
+
+
+def carry_out(session: RecoverySession, *, is_new: bool = False) -> None:
+    """Start or continue the recovery and its follow-up runs, and then seal their evidence.
+
+    This continues until the estate is protected, a run stops, or only manual tasks are left. If
+    a run stops, its result is in `session.stopped`, and the final sealing is skipped.
+
+    Parameters:
+        is_new: begin by choosing a recovery option, whatever runs already exist.
+    """
+    session.reload_runs()
+    if is_new:
+        continues = _start_recovery_option(session)
+    else:
+        direction = ask_about_open_switch(session)
+        continues = follow_direction(session, direction) if direction else True
+    while continues:
+        continues = _take_next_action(session)
+    if session.stopped is None and not session.skips_wrap_up:
+        session.seal_ended_runs()
+
+
+def _take_next_action(session: RecoverySession) -> bool:
+    """Do what follows from the current runs; return whether the session continues."""
+    runs = session.runs
+    now_ms = session.home.clock().now_ms()
+    health = session.health.get(runs[0].run) if runs else None
+    # A run that this command has just driven is about this loss, however long it took.
+    as_of_ms = runs[-1].created_ms if runs and session.driven_runs else now_ms
+    action = next_action(runs, session.hsm, health, as_of_ms)
+    if action is NextAction.COMPARE_OPTIONS:
+        return _start_recovery_option(session)
+    recovery = runs[0]
+    is_tabletop = session.request.run_class is RunClass.TABLETOP
+    if recovery.is_over and (is_tabletop or session.wants_other_option()):
+        return _start_recovery_option(session)
+    if action is NextAction.READ_HEALTH:
+        session.health[recovery.run] = read_health(session, recovery)
+        return True
+    if action is NextAction.IMPORT:
+        session.import_run(next(known.run for known in runs if not known.is_here))
+        return True
+    if direction := ask_about_return(session, recovery):
+        return follow_direction(session, direction)
+    if action is NextAction.RESUME:
+        return resume_run(session, next(known for known in runs if not known.is_over))
+    if not should_start_follow_up(session, action, now_ms):
+        return False
+    return start_follow_up(session, action)
+
+
+def _start_recovery_option(session: RecoverySession) -> bool:
+    """Let the operator choose a recovery option and drive it; return whether to continue.
+
+    Returns False if nothing was started, or the run didn't finish. Once this session has driven
+    a run, it starts only the takeover that follows a standby's catch-up.
+    """
+    request = session.request
+    previous = session.runs[0] if session.runs else None
+    if previous and previous.kind is IncidentRunKind.CATCH_UP and previous.is_over:
+        is_recent = not previous.is_old(session.home.clock().now_ms())
+        if session.driven_runs or (request.way == CATCH_UP and is_recent):
+            request = replace(request, way=TAKE_OVER)
+        if session.driven_runs and session.driven_runs[-1] != previous.run:
+            return False
+    elif session.driven_runs:
+        return False
+    if previous and session.driven_runs:
+        session.refuse_to_drop_signatures()
+    session.runs = ()
+    try:
+        plan = session.operator.choose_plan(request, is_agreed=bool(session.driven_runs))
+    except DirectionNeeded as needed:
+        direction = choose_direction(session, needed.message, needed.directions)
+        if direction is None:
+            raise
+        return follow_direction(session, direction)
+    if plan is None:
+        return False
+    session.refuse_to_drop_signatures()
+    return start_plan(session, plan)

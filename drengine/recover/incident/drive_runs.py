@@ -1,0 +1,137 @@
+"""Start, drive and cancel the runs of a recovery, and ask about consumers without a key."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from drengine.common.errors import Locked
+from drengine.common.ids import RunId
+from drengine.engine.core.commands import StopReason
+from drengine.engine.journal.store import JournalStore
+from drengine.engine.state.run import RunStatus
+from drengine.recover.incident.next_action import Health
+from drengine.recover.incident.operator import MissingKeyChoice
+from drengine.recover.incident.session import RecoverySession
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.decisions.control import cancel_run
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.status.missing_keys import (
+    LEAVE_OUT_REASON,
+    ConsumerWithoutKey,
+    list_consumers_without_key,
+)
+from drengine.runs.status.view import RunView, read_run
+
+
+def start_plan(session: RecoverySession, plan: Plan) -> bool:
+    """Drive a new plan, and return whether it finished, so that another run can follow.
+
+    Raises:
+        Locked: someone has started a run for this HSM since the runs were last read.
+    """
+    runs_before = {known.run for known in session.all_runs}
+    session.reload_runs()
+    new_run = next((known.run for known in session.runs if known.run not in runs_before), None)
+    if new_run:
+        raise Locked(
+            f"someone has started run {new_run} meanwhile, so no second one was started",
+            hint="Run this command again to see where that run is.",
+        )
+    return drive_run(session, plan)
+
+
+def drive_run(session: RecoverySession, run: Plan | RunId) -> bool:
+    """Drive a run; return whether it finished, so that another run can follow.
+
+    Otherwise, and after a tabletop exercise, its result is stored in `session.stopped`. If it stops
+    for a missing key, the operator can leave those consumers out, try again, or cancel it. After a
+    cancel, the session continues with the recovery options.
+    """
+    result = session.operator.drive(run)
+    state = result.view.root
+    while choice := _ask_about_missing_keys(session, result):
+        if choice is MissingKeyChoice.CANCEL:
+            return _cancel_for_missing_keys(session, state.run)
+        if choice is MissingKeyChoice.LEAVE_OUT:
+            _leave_out(session, list_consumers_without_key(result.view))
+        result = session.operator.drive(state.run)
+        state = result.view.root
+    session.driven_runs.append(state.run)
+    if session.operator.has_stopped_for_return:
+        session.has_asked_about_return = False
+        session.reload_runs()
+        if session.runs:
+            return True  # the next action asks, and then continues the run or ends it
+    if state.status is RunStatus.FINISHED and state.run_class is not RunClass.TABLETOP:
+        session.health[state.run] = Health.SERVES
+        session.reload_runs()
+        # A run that isn't recognized would be started again and again.
+        if any(known.run == state.run for known in session.runs):
+            return True
+    session.stopped = result
+    return False
+
+
+def _ask_about_missing_keys(
+    session: RecoverySession, result: DriveResult
+) -> MissingKeyChoice | None:
+    """Return the operator's choice if missing keys have stopped a run; otherwise None."""
+    if result.stopped not in (StopReason.REFUSED, StopReason.FAILED):
+        return None
+    consumers = list_consumers_without_key(result.view)
+    if not consumers:
+        return None
+    return session.operator.choose_for_missing_keys(result.view.root_run, consumers)
+
+
+def _leave_out(session: RecoverySession, consumers: Iterable[ConsumerWithoutKey]) -> None:
+    """Cancel the child runs of these consumers in the operator's name."""
+    person = ActingPerson(session.home.user)
+    with session.home.open() as store:
+        for consumer in consumers:
+            cancel_run(session.home, store, consumer.run, person, LEAVE_OUT_REASON)
+
+
+def _cancel_for_missing_keys(session: RecoverySession, run: RunId) -> bool:
+    """Cancel a run, so that another recovery option can start; return whether it has ended."""
+    with session.home.open() as store:
+        cancel_and_warn(session, store, run, "has stopped for a missing key")
+        view = read_run(store, run)
+    session.driven_runs.clear()  # whatever comes next needs a new choice
+    return finish_abandoned_run(session, view)
+
+
+def finish_abandoned_run(session: RecoverySession, view: RunView) -> bool:
+    """Drive an abandoned run to its end, so that another recovery option can start.
+
+    Returns whether it has ended. If it hasn't, its result is stored in `session.stopped`.
+    """
+    run = view.root_run
+    if not view.root.status.is_over:
+        session.reporter.notice(
+            f"Run {run} is being cancelled or rolled back. Finishing that first. To compare"
+            " the options without waiting, run this command with --new in another terminal."
+        )
+        result = session.operator.drive(run)
+        if not result.view.root.status.is_over:
+            session.stopped = result
+            return False
+    session.update_kit(run)
+    session.reload_runs()
+    return True
+
+
+def cancel_and_warn(session: RecoverySession, store: JournalStore, run: RunId, reason: str) -> None:
+    """Cancel a run, and warn of each change that stays. `reason` completes "it …"."""
+    why = f"cancelled in drengine recover: it {reason}"
+    person = ActingPerson(session.home.user)
+    # `session.update_kit` follows each cancel, and warns by itself if it fails.
+    cancellation = cancel_run(
+        session.home, store, run, person, why, session.reporter, session.can_update_kit
+    )
+    if cancellation.view.rolls_back:  # the rollback reports what it can't undo
+        return
+    for change in cancellation.remaining_changes:
+        session.reporter.warning(f"⚠ Not undone: {change}")

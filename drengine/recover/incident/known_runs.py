@@ -1,0 +1,90 @@
+"""Read the runs that `recover` may continue, from this machine and the kit."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from drengine.estate.recovery.follow_up import accepted_missing_ids
+from drengine.host.home import Home
+from drengine.kit.kit import Kit
+from drengine.recover.incident.index import Index, open_index, read_copies
+from drengine.recover.incident.next_action import Health, NextAction, current_runs, next_action
+from drengine.runs.history.planned_steps import UNREADABLE
+from drengine.runs.history.recoveries import KnownRun
+from drengine.runs.history.run_marks import is_not_followed, signature_ms, unsigned_starter
+from drengine.runs.status.view import read_run
+
+
+def known_runs(home: Home, kit: Kit | None, run_class: str) -> list[KnownRun]:
+    """Return the incidents' runs of one class, with their state, from this machine and the kit.
+
+    Open runs that an operator has accepted as abandoned are left out.
+
+    So are unreadable runs, runs without a target HSM and, while the kit is down, other machines'
+    runs.
+    """
+    runs = []
+    with open_index(home, read_copies(kit, run_class) if kit else None) as index:
+        for line in index.copies.describe_unreadable():
+            if kit:
+                kit.reporter.notice_once(line, f"⚠ {line}")
+        for known in index.runs:
+            if (known.run_class, known.is_lab) != (run_class, home.lab is not None):
+                continue
+            if known.is_given_up:
+                continue
+            if not known.target:
+                continue
+            # In an outage, a run that can't be imported must not keep a new one from starting.
+            can_import = kit and not kit.problem
+            if known.is_here or can_import:
+                with suppress(*UNREADABLE):  # nor must an unreadable one
+                    runs.append(_with_current_state(index, known))
+    return [known for known in runs if known.is_over or known.run not in index.copies.accepted]
+
+
+def unfinished_incidents(runs: Sequence[KnownRun], now_ms: int) -> dict[str, list[KnownRun]]:
+    """Return the incidents that `recover` would continue or report, the newest first.
+
+    Each key is the HSM to name for that: the lost one until its recovery has ended, and then the
+    recovered one. The value is the recovery, and the runs that follow it.
+    """
+    incidents: dict[str, list[KnownRun]] = {}
+    for known in sorted(runs, key=lambda known: -known.created_ms):
+        hsm = known.target if known.is_over and known.is_recovery else known.source
+        current = current_runs(runs, hsm)
+        if not current or current[0] != known:
+            continue
+        if next_action(current, hsm, Health.SERVES, now_ms) is not NextAction.COMPARE_OPTIONS:
+            incidents[hsm] = current
+    return incidents
+
+
+def _with_current_state(index: Index, known: KnownRun) -> KnownRun:
+    """Return a run with the fields that `recover` needs, filled in from its journal.
+
+    If another machine has continued a local run, it stays open here, and `has_moved` says whether
+    it has ended there.
+    """
+    view = read_run(index.store, known.run)
+    if known.is_here and index.is_elsewhere(known.run):  # `known` was read from the kit's copy
+        return replace(known, is_over=False, is_abandoned=False, has_moved=known.is_over)
+    protection = view.protection
+    late_switches = [dict(task.switch_inputs) for task in view.manual_tasks if task.switch_inputs]
+    return replace(
+        known,
+        accepted=frozenset(accepted_missing_ids(view.root)),
+        has_moved=known.is_here and not known.is_over and bool(view.root.handed_to),
+        is_protected=bool(
+            protection and (protection.is_protected or protection.lacks_only_signature)
+        ),
+        has_switched=known.run in index.copies.switches,
+        later_production=view.later_production,
+        unreadable_run=index.newer_unreadable_run(known.run),
+        is_unsigned=unsigned_starter(index.store, known.run) is not None
+        or is_not_followed(index.store, known.run),
+        signed_ms=signature_ms(index.store, known.run) if known.is_here else 0,
+        late={inputs["source_hsm"].lower(): inputs for inputs in late_switches},
+    )

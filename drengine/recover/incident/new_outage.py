@@ -1,0 +1,223 @@
+"""Find out whether the production HSM has failed again since it was recovered."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from drengine.actions.consumers.remedy import failback_command
+from drengine.common.azure_ids import region_key
+from drengine.common.errors import DrError
+from drengine.common.shell import command
+from drengine.common.text import format_count, format_names
+from drengine.estate.azure_resources import Consumer, HsmResource
+from drengine.estate.consumers.key_state import Cause, HasKey, KeyState
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
+from drengine.estate.consumers.missing_keys import list_without_key
+from drengine.estate.consumers.outage import InaccessibleDatabase, awaits_reseeding
+from drengine.estate.recovery.follow_up import protect_command
+from drengine.host.home import Home
+from drengine.recover.incident.next_action import Health, hsm_to_read, instances_to_switch
+from drengine.recover.incident.session import RecoverySession
+from drengine.recover.planner.find_options import read_hsm
+from drengine.recover.planner.options import lost_hsm
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+from drengine.runs.status.result import read_facts
+from drengine.runs.status.view import read_run
+
+_ACCESS_LOST: Final = (Cause.KEY_UNUSABLE, Cause.NO_ROLE)
+
+
+def read_health(session: RecoverySession, recovery: KnownRun) -> Health:
+    """Read whether the production HSM has failed since a recovery or failback.
+
+    It is `LOST` if the HSM is gone, unresponsive or being deleted. It is `NEW_OUTAGE` if a
+    database or consumer has lost its key again, and the session then turns to that HSM.
+    """
+    name = hsm_to_read(recovery)
+    azure = read_hsm(
+        session.home, replace(session.request, hsm=name), session.sign_in, session.reporter
+    )
+    hsm = lost_hsm(azure, name)
+    if hsm.listed is None or hsm.is_unresponsive or hsm.is_being_deleted:
+        if recovery.kind is IncidentRunKind.FAILBACK:  # its other HSM isn't the one to recover
+            session.turn_to(name)
+        return Health.LOST
+    databases = _databases_in_new_outage(session, recovery, azure.inaccessible.get(name, ()))
+    instances = {database.partition("/")[0] for database in databases}
+    other_consumers = [
+        (consumer, state)
+        for consumer, state in azure.without_key
+        if consumer.type != MANAGED_INSTANCE or consumer.name not in instances
+    ]
+    consumers = _consumers_in_new_outage(session, recovery, other_consumers)
+    if databases or consumers:
+        _turn_to_new_outage(session, recovery, databases, consumers)
+        return Health.NEW_OUTAGE
+    if azure.unchecked:
+        session.reporter.warning(
+            f"⚠ A new outage can't be ruled out: {format_names(azure.unchecked)}"
+        )
+    if recovery.is_over:
+        _warn_of_other_target(session, recovery, hsm.listed)
+    return Health.SERVES
+
+
+def _warn_of_other_target(
+    session: RecoverySession, recovery: KnownRun, production: HsmResource
+) -> None:
+    """Warn if the input `target_hsm` names another HSM than the one that was recovered.
+
+    That starts no second rebuild, so the warning shows the command that moves the keys there.
+    """
+    requested_hsm = str(session.request.inputs.get("target_hsm") or "")
+    if requested_hsm.lower() in ("", recovery.target):
+        return
+    failback = failback_command(
+        production.name,
+        requested_hsm,
+        resource_group=production.resource_group,
+        location=region_key(production.location),
+        run_class=session.request.run_class,
+    )
+    session.reporter.warning(
+        f"⚠ target_hsm={requested_hsm} isn't used: run {recovery.run} has already recovered the"
+        f" keys into {production.name}. To move them to {requested_hsm}: {failback}"
+    )
+
+
+def _databases_in_new_outage(
+    session: RecoverySession, recovery: KnownRun, inaccessible: Sequence[InaccessibleDatabase]
+) -> list[str]:
+    """Return the names of the inaccessible databases that indicate a new outage.
+
+    Until the estate is protected again, three kinds don't: secondaries that the recovery left
+    for reseeding, and databases whose instance is yet to be switched, or was left out without
+    its key. To tell them apart, the recovery is imported from the kit if necessary. If it can't
+    be read, all names are returned.
+    """
+    names = [database.name for database in inaccessible]
+    if not names or session.runs[-1].is_protected:
+        return names
+    try:
+        if not recovery.is_here:
+            session.import_run(recovery.run)
+        secondaries_left_down, recovered_ms = read_secondaries_left_down(session.home, session.runs)
+        left_out = read_instances_left_out(session.home, recovery)
+    except DrError as error:  # it must not hide an outage
+        session.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
+        return names
+    not_recovered = instances_to_switch(session.runs) | left_out
+    names_in_outage = []
+    for database in inaccessible:
+        if database.instance.lower() in not_recovered:
+            continue  # it hasn't had its key since the loss
+        if not awaits_reseeding(database, secondaries_left_down, recovered_ms):
+            names_in_outage.append(database.name)
+    return names_in_outage
+
+
+def _consumers_in_new_outage(
+    session: RecoverySession, recovery: KnownRun, without_key: Sequence[tuple[Consumer, KeyState]]
+) -> list[str]:
+    """Return the kind and name of each consumer in `without_key` that has lost its key again.
+
+    Until the estate is protected again, those that the recovery left without a key count only
+    if they were switched, and none counts if the recovery didn't check its consumers. The
+    recovery is imported from the kit if necessary. If it can't be read, all count.
+    """
+    left_behind: Mapping[str, HasKey] | None = {}
+    if without_key and not session.runs[-1].is_protected:
+        try:
+            if not session.runs[0].is_here:
+                session.import_run(recovery.run)
+            left_behind = read_left_without_key(session.home, recovery)
+        except DrError as error:  # it must not hide an outage
+            session.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
+    if left_behind is None:
+        return []  # nothing shows that they had their key; the follow-up run checks them
+    names = []
+    for consumer, state in without_key:
+        after_recovery = left_behind.get(consumer.id.lower(), HasKey.YES)
+        # Azure accepts a switch to another HSM only with a key that works.
+        was_switched = recovery.source != recovery.target and state.cause in _ACCESS_LOST
+        if after_recovery is HasKey.NO and not was_switched:
+            continue  # it never got its key back
+        if after_recovery is HasKey.UNKNOWN and state.cause is Cause.ON_LOST_HSM:
+            continue  # it was never switched
+        names.append(f"{kind_of(consumer.type).singular} {consumer.name}")
+    return names
+
+
+def _turn_to_new_outage(
+    session: RecoverySession, recovery: KnownRun, databases: Sequence[str], consumers: Sequence[str]
+) -> None:
+    """Make the production HSM the one to recover, and report its new outage.
+
+    Also shows how to continue the earlier work, in case the outage is no emergency.
+    """
+    session.turn_to(hsm_to_read(recovery))  # the user may have named the HSM that was lost first
+    although = f"although the recovery {recovery.run} has ended"
+    if not recovery.is_over:
+        although = f"while the failback {recovery.run} is open"
+    if databases:
+        count = format_count(len(databases), "database is", "databases are")
+        session.reporter.warning(
+            f"⚠ Outage: {count} inaccessible, {although}: {format_names(databases)}."
+        )
+    if consumers:
+        count = format_count(len(consumers), "consumer lacks its", "consumers lack their")
+        session.reporter.warning(
+            f"⚠ Outage: {count} key again, {although}: {format_names(consumers)}."
+        )
+    last = session.runs[-1]
+    if not last.is_over:
+        status = command("drengine status {}", last.run)
+        open_run = "follow-up run" if recovery.is_over else "failback"
+        session.reporter.notice(f"This comes before the open {open_run}: {status}")
+    elif not last.is_protected:
+        protect = protect_command(recovery.run, session.request.run_class, last.accepted)
+        session.reporter.notice(f"This comes before restoring the protection: {protect}")
+
+
+def read_secondaries_left_down(home: Home, runs: Iterable[KnownRun]) -> tuple[set[str], int]:
+    """Return the secondary databases that a recovery left inaccessible, and when it ended.
+
+    The names are `instance/database`, in lower case. The runs that switch late instances count as
+    part of the recovery.
+    """
+    names: set[str] = set()
+    ended_ms = 0
+    with home.open(only_reads=True) as store:
+        for known in runs:
+            if known.kind is IncidentRunKind.PROTECTION or not (known.is_here and known.is_over):
+                continue
+            view = read_run(store, known.run)
+            facts = read_facts(store, view.root_run, view.states)
+            names |= {name.lower() for name in facts.lost_copies}
+            ended_ms = max(ended_ms, facts.last.at_ms)
+    return names, ended_ms
+
+
+def read_instances_left_out(home: Home, recovery: KnownRun) -> set[str]:
+    """Return the lower-case names of the instances that a recovery left out for a missing key."""
+    with home.open(only_reads=True) as store:
+        steps = read_run(store, recovery.run).root.steps.values()
+    return {left.rpartition("/")[2] for left in list_without_key(step.outputs for step in steps)}
+
+
+def read_left_without_key(home: Home, recovery: KnownRun) -> dict[str, HasKey] | None:
+    """Return `NO` or `UNKNOWN` for each consumer that a recovery didn't find with its key.
+
+    The keys are lower-case ids. Returns None if the recovery didn't check its consumers.
+    """
+    with home.open(only_reads=True) as store:
+        view = read_run(store, recovery.run)
+        users = read_facts(store, view.root_run, view.states).users
+    if users is None:
+        return None
+    return {
+        consumer.id.lower(): HasKey.UNKNOWN if consumer.is_unknown else HasKey.NO
+        for consumer in users.without_key
+    }

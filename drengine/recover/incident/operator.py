@@ -1,0 +1,72 @@
+"""Define what a recovery asks of the person or script that runs `recover`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Protocol
+
+from drengine.common.ids import RunId
+from drengine.kit.journals import CopyHead
+from drengine.recover.planner.directions import Direction
+from drengine.recover.planner.find_options import RecoverRequest
+from drengine.recover.planner.questions import Questions
+from drengine.runbook.types.plan import Plan
+from drengine.runs.drive.drive import DriveResult
+from drengine.runs.plans.make_plan import Planned
+from drengine.runs.status.missing_keys import ConsumerWithoutKey
+
+
+class MissingKeyChoice(Enum):
+    """What to do with a run that has stopped because the target HSM lacks a consumer's key."""
+
+    LEAVE_OUT = auto()
+    CONTINUE = auto()
+    CANCEL = auto()
+
+
+class Operator(Protocol):
+    """The person or script that runs `recover`."""
+
+    @property
+    def questions(self) -> Questions:
+        """The questions that ask for the inputs that a plan lacks."""
+
+    @property
+    def has_stopped_for_return(self) -> bool:
+        """Whether the last `drive` stopped its run, so that the operator can choose a direction."""
+
+    def choose_direction(self, problem: str, directions: Sequence[Direction]) -> Direction | None:
+        """Show the numbered directions, and return the chosen one; None for neither."""
+
+    def choose_plan(self, request: RecoverRequest, *, is_agreed: bool) -> Plan | None:
+        """Compare the recovery options, and return the plan to start; None to start nothing.
+
+        Parameters:
+            is_agreed: the operator has already agreed, so don't ask before starting.
+        """
+
+    def show_follow_up(self, planned: Planned) -> None:
+        """Show the plan that starts next."""
+
+    def agrees(self, question: str, *, unattended: bool) -> bool:
+        """Ask a yes-or-no question. A script answers with `unattended`."""
+
+    def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
+        """Ask whether to continue an open run (True) or cancel it (False); raise for neither.
+
+        Parameters:
+            doubt: the reason for asking, which completes "Run ID …".
+            may_retry: a script may continue the run without being asked.
+        """
+
+    def choose_for_missing_keys(
+        self, run: RunId, consumers: Sequence[ConsumerWithoutKey]
+    ) -> MissingKeyChoice | None:
+        """Ask what to do with a run that these consumers have stopped; None leaves it open."""
+
+    def confirm_take_over(self, head: CopyHead) -> None:
+        """Raise unless the operator confirms continuing another machine's open run here."""
+
+    def drive(self, run: Plan | RunId) -> DriveResult:
+        """Drive a run until it ends, or can't continue."""

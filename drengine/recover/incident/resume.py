@@ -1,0 +1,116 @@
+"""Continue an open run of a recovery, or ask whether to cancel it if there is a reason to."""
+
+from __future__ import annotations
+
+from drengine.common.errors import GuardError, Locked
+from drengine.common.ids import RunId
+from drengine.common.shell import command
+from drengine.common.text import format_names
+from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
+from drengine.estate.consumers.missing_keys import find_missing_key
+from drengine.recover.incident.changed_inputs import describe_changed_input
+from drengine.recover.incident.drive_runs import cancel_and_warn, drive_run, finish_abandoned_run
+from drengine.recover.incident.follow_up import ids_not_left_out, plan_follow_up
+from drengine.recover.incident.next_action import NextAction
+from drengine.recover.incident.session import RecoverySession
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+from drengine.runs.plans.make_plan import load_runbook
+from drengine.runs.status.next_commands import find_run_to_replan
+from drengine.runs.status.view import RunView, read_run, step_name
+
+
+def resume_run(session: RecoverySession, known: KnownRun) -> bool:
+    """Continue an open run, or end it if it is abandoned; return whether the session continues.
+
+    If there is a reason to doubt the run, the operator is first asked whether to cancel it.
+
+    Raises:
+        Locked: another process is driving the run.
+        GuardError: the operator wants neither to continue nor to cancel it, or can't be asked.
+    """
+    run = RunId(known.run)
+    if ids_not_left_out(session, known):
+        # Planning refuses a mistyped id, before a run is cancelled because of it.
+        plan_follow_up(session, NextAction.PROTECT)
+    with session.home.open() as store:
+        view = read_run(store, run, session.home.clock())
+        if owner := view.owner or ("a fleet" if view.has_workers else ""):
+            hint = command("drengine watch {}   # for a new loss: drengine recover --new", run)
+            raise Locked(f"run {run} is already being driven by {owner}", hint=hint)
+        is_ending = any(signal.kind == "cancel" and signal.run == run for signal in view.inbox)
+        reason = "" if is_ending else _ask_to_abandon(session, known, view)
+        if reason:
+            cancel_and_warn(session, store, run, reason)
+            view = read_run(store, run)
+            is_ending = True
+    if is_ending or view.rolls_back:
+        return finish_abandoned_run(session, view)
+    session.reporter.notice(f"Continuing run {run} ({known.runbook}) with its original inputs.")
+    return drive_run(session, run)
+
+
+def _ask_to_abandon(session: RecoverySession, known: KnownRun, view: RunView) -> str:
+    """Return why the operator wants to cancel an open run; empty to continue it.
+
+    Raises:
+        GuardError: the operator wants neither, or can't be asked.
+    """
+    run = view.root_run
+    if step := _find_rolled_back_step(view):
+        reason = f"can't continue, because its step {step} was rolled back"
+        question = f"Run {run} {reason}. To start again, it must end. Cancel it?"
+        if session.operator.agrees(question, unattended=False):
+            return reason
+        cancel = command("To end it: drengine cancel {} --reason TEXT", run)
+        hint = f"{cancel}\nThen run this command again."
+        raise GuardError(f"run {run} {reason}; nothing was changed", hint=hint)
+    doubt, may_retry = _reason_to_ask(session, known, view)
+    if doubt and not session.operator.keeps_run(run, doubt, may_retry=may_retry):
+        return doubt
+    return ""
+
+
+def _reason_to_ask(session: RecoverySession, known: KnownRun, view: RunView) -> tuple[str, bool]:
+    """Return why the operator must be asked before a run continues; empty if they needn't.
+
+    The second value says whether a script may continue the run nevertheless.
+    """
+    failed_steps = [
+        step for step in view.steps if step.status in (StepStatus.FAILED, StepStatus.REFUSED)
+    ]
+    if session.wants_other_option():
+        return f"uses {known.runbook}, not {session.request.way}", False
+    file = session.request.way_file.get(known.origin)
+    if file and load_runbook(file)[0].name != known.runbook:
+        return f"uses {known.runbook}, not {file.file}", False
+    if still_included := ids_not_left_out(session, known):
+        return f"was planned without leaving out {format_names(still_included)}", False
+    if known.kind is not IncidentRunKind.PROTECTION and known.is_old(session.home.clock().now_ms()):
+        return "began more than a day ago, and may be about an earlier loss", False
+    for step in failed_steps:
+        if (step.error or {}).get("code") == REJECTED:
+            return f"was rejected at the step {step.id}", False
+    if find_run_to_replan(view):
+        return "can't succeed, and needs a new plan", True
+    changed = describe_changed_input(known, session.request.inputs)
+    if changed and not session.driven_runs:
+        return changed, True  # scripts have always continued with the original inputs
+    # A missing key is checked again first, and the operator is asked if it is still missing.
+    if failed_steps and not find_missing_key(step for _, step in view.steps_of_open_runs):
+        return f"stopped at the step {failed_steps[0].id}", True
+    return "", True
+
+
+def _find_rolled_back_step(view: RunView) -> str:
+    """Return the name of a failed step whose child run was rolled back; empty if there is none.
+
+    Such a step would only fail again, because a child run never starts twice.
+    """
+    for state, step in view.steps_of_open_runs:
+        statuses = {child.status for child in step.children.values()}
+        is_rolled_back = statuses - {RunStatus.CANCELLED} == {RunStatus.ROLLED_BACK}
+        # Someone may have done the step manually, and sent `skip` or `mark-done`.
+        has_signal = any(signal.run == state.run for signal in view.inbox)
+        if step.status is StepStatus.FAILED and is_rolled_back and not has_signal:
+            return step_name(state.run, step.id)
+    return ""

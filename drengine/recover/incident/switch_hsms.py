@@ -1,0 +1,362 @@
+"""Let the operator choose between two HSMs that serve, and switch all consumers to that one.
+
+This is needed when a lost region returns. `choose_one_hsm` reads Azure and builds the requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from drengine.azure.read_timeouts import Silence
+from drengine.common.errors import DrError, GuardError
+from drengine.common.ids import RunId
+from drengine.common.text import format_names, one_line
+from drengine.engine.core.commands import StopReason
+from drengine.engine.state.run import RunStatus
+from drengine.estate.azure_resources import HsmResource
+from drengine.estate.hsm.production import HsmSuccession
+from drengine.evidence.report.outcome import incident_losses, loss_lines
+from drengine.host.home import Home
+from drengine.kit.kit import Kit
+from drengine.recover.incident.choose_one_hsm import (
+    advise_on_remaining,
+    advise_on_standby,
+    advise_way_back,
+    describe_production,
+    find_endpoint_tasks,
+    find_open_switches,
+    list_manual_switches,
+    list_switch_requests,
+    read_open_switch,
+    read_return,
+    read_switch,
+    record_reunion,
+    request_empty_switch,
+    return_lacks_approval,
+    sign_empty_return,
+    switches_nothing,
+    with_approvers_of,
+)
+from drengine.recover.incident.drive_runs import cancel_and_warn, finish_abandoned_run
+from drengine.recover.incident.left_behind import read_warnings, record_differences
+from drengine.recover.incident.next_action import newest_attempt
+from drengine.recover.incident.session import RecoverySession
+from drengine.recover.planner.directions import Direction
+from drengine.recover.planner.reader import AzureReader
+from drengine.recover.planner.stranded_consumers import Stranded
+from drengine.runbook.types.plan import Plan
+from drengine.runbook.types.runbook import RunClass
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun, note_return
+from drengine.runs.history.task_checklist import Task
+from drengine.runs.plans.make_plan import Planned, make_plan
+from drengine.runs.status.command_prefix import format_task
+from drengine.runs.status.next_commands import is_paused
+from drengine.runs.status.result import read_facts
+from drengine.runs.status.view import RunView, read_run
+
+
+def ask_about_open_switch(session: RecoverySession) -> Direction | None:
+    """Let the operator choose a direction if an earlier switch was interrupted.
+
+    Its consumers may all have moved, so Azure doesn't show that it is open. A script gets
+    only a warning.
+
+    Raises:
+        GuardError: the operator chose neither direction.
+    """
+    attempt = newest_attempt(session.all_runs, session.hsm)
+    if attempt is None or not (attempt.is_over and attempt.is_here and attempt.replaces):
+        return None
+    question = read_open_switch(_fresh_reader(session), attempt)
+    if question is None:
+        return None
+    if not session.request.is_attended:
+        session.reporter.warning(f"⚠ {question.problem}. {question.hint}")
+        return None
+    if direction := choose_direction(session, question.problem, question.directions):
+        return direction
+    hint = f"{question.hint}\nFor a new loss, run this command with --new."
+    raise GuardError(f"{question.problem}; nothing was changed", hint=hint)
+
+
+def ask_about_return(session: RecoverySession, recovery: KnownRun) -> Direction | None:
+    """Let the operator choose a direction if something that a recovery wrote off responds.
+
+    This asks once, and only at a terminal. A recovery that ended protected is left alone.
+
+    Raises:
+        GuardError: the operator chose neither direction.
+    """
+    if session.has_asked_about_return or not session.request.is_attended:
+        return None
+    if session.runs[-1].is_protected:
+        return None
+    session.has_asked_about_return = True
+    question = read_return(_fresh_reader(session), recovery)
+    if question is None:
+        return None
+    if recovery.source != recovery.target:
+        session.returned_hsm = recovery.source
+    if direction := choose_direction(session, question.problem, question.directions):
+        return direction
+    raise GuardError(f"{question.problem}; nothing more was changed", hint=question.hint)
+
+
+def choose_direction(
+    session: RecoverySession, problem: str, directions: Sequence[Direction]
+) -> Direction | None:
+    """Warn of how the two HSMs differ, and let the operator choose."""
+    for way_back in (direction for direction in directions if direction.goes_back):
+        for warning in read_warnings(_fresh_reader(session), way_back, session.request.run_class):
+            session.reporter.warning(f"⚠ {warning}")
+    return session.operator.choose_direction(problem, directions)
+
+
+def _fresh_reader(session: RecoverySession) -> AzureReader:
+    """Return a reader that remembers no silence, because a lost region may be back."""
+    return AzureReader(session.home, replace(session.sign_in, silence=Silence()), session.reporter)
+
+
+def follow_direction(session: RecoverySession, direction: Direction) -> bool:
+    """Carry out the chosen direction; return whether the session continues."""
+    session.has_asked_about_return = True
+    session.reload_runs()
+    if direction.source:
+        session.refuse_to_drop_signatures()
+    # An open follow-up run would go on protecting the HSM that is being left.
+    follow_ups = [
+        known.run
+        for known in session.runs[1:]
+        if known.is_here and not known.is_over and known.target == direction.source
+    ]
+    opposite = _open_switches(session, direction.target, direction.source)
+    needless = [run for run in (direction.cancels, *follow_ups, *opposite) if run]
+    if needless and direction.source:
+        _require_plans(session, direction)
+    for run in needless:
+        with session.home.open() as store:
+            cancel_and_warn(session, store, run, "isn't needed after the return of what was lost")
+            view = read_run(store, run)
+        if not finish_abandoned_run(session, view):
+            return False
+        session.seal(run)
+    if direction.source and not _switch_consumers(session, direction):
+        return False
+    if direction.continues:
+        return _offer_to_cancel_paused(session)
+    if direction.source:
+        session.reporter.notice(describe_production(session.request.kit, direction.target))
+    session.runs = ()  # no earlier result is true now
+    return False
+
+
+def _offer_to_cancel_paused(session: RecoverySession) -> bool:
+    """Offer to cancel a follow-up run that a switch has paused; return whether to continue."""
+    session.reload_runs()
+    for known in session.runs[1:]:
+        if known.kind is not IncidentRunKind.PROTECTION or known.is_over or not known.is_here:
+            continue
+        with session.home.open() as store:
+            view = read_run(store, known.run)
+            will_pause = any(signal.kind == "pause" for signal in view.inbox)
+            if not (will_pause or is_paused(view, view.root)):
+                continue
+            question = f"Run {known.run} is paused. A new follow-up run replaces it. Cancel it?"
+            if not session.operator.agrees(question, unattended=False):
+                continue
+            cancel_and_warn(session, store, known.run, "is from before the switch")
+            view = read_run(store, known.run)
+        if not finish_abandoned_run(session, view):
+            return False
+    return True
+
+
+def _switch_consumers(session: RecoverySession, direction: Direction) -> bool:
+    """Switch all consumers of one HSM to the other; return whether each run has finished.
+
+    Consumers that no run can switch don't delay the follow-up run, which lists them again.
+
+    Raises:
+        GuardError: a consumer is still on the first HSM afterwards, and nothing follows.
+    """
+    kit = session.request.kit
+    is_incident_without_kit = kit is None and session.request.run_class is RunClass.INCIDENT
+    if is_incident_without_kit and not direction.continues:  # `resume` may finish the switch
+        record_differences(_fresh_reader(session), direction)
+    # A switch can stop for days. An owner may have admitted this person since the recovery.
+    for known in session.runs[:1]:
+        if known.is_here and known.is_over and known.is_unsigned:
+            session.update_kit(known.run)
+    # An interrupted run may have moved all its consumers, but must still verify them.
+    continued = _open_switches(session, direction.source, direction.target)
+    for run in continued:
+        session.reporter.notice(f"Continuing run {run} with its original inputs.")
+        if not _drive_switch(session, run, direction.target):
+            return False
+    users, target = read_switch(_fresh_reader(session), direction)
+    manual_switches: dict[str, str] = {}
+    for planned in _plan_switches(session, users, target):
+        manual_switches |= list_manual_switches(planned.plan.root.discovery)
+        if switches_nothing(planned.plan.root.discovery):
+            continue
+        session.operator.show_follow_up(planned)
+        if not _drive_switch(session, planned.plan, direction.target):
+            return False
+    if users.ids:
+        users, _ = read_switch(_fresh_reader(session), direction)
+    if users.ids:
+        _report_remaining(session, direction, users, manual_switches)
+        return True
+    unchecked = [*users.unread, *(f"{instance.name} is stopped" for instance in users.stopped)]
+    if unchecked:
+        session.reporter.warning(
+            f"⚠ {direction.source} may still have consumers: {format_names(unchecked)}"
+        )
+        return True
+    session.reporter.notice(f"No consumer uses {direction.source} now.")
+    if kit and session.copies_to_kit and session.request.run_class is RunClass.INCIDENT:
+        if not _approve_return(session, kit, direction.source, target, continued):
+            return False
+        record_reunion(kit, session.access, direction.source, target)
+    if is_incident_without_kit:
+        record_differences(_fresh_reader(session), direction)
+        hsms = direction.source.lower(), direction.target.lower()
+        switch = HsmSuccession(*hsms, session.home.clock().now_ms())
+        with session.home.open() as store:
+            note_return(store, switch, is_lab=session.home.lab is not None)
+    if advice := advise_on_standby(_fresh_reader(session), direction):
+        session.reporter.notice(advice)
+    return True
+
+
+def _approve_return(
+    session: RecoverySession,
+    kit: Kit,
+    unused_hsm: str,
+    target: HsmResource,
+    finished: Sequence[RunId],
+) -> bool:
+    """Get the return to a former production HSM approved, if no run has switched a consumer.
+
+    Returns whether the session continues. `finished` has the switches that have just ended.
+    """
+    if not return_lacks_approval(kit, unused_hsm, target):
+        return True
+    if not finished:
+        session.reporter.notice(
+            f"An approver must confirm that {target.name} is the production HSM again. The"
+            " following switch asks for that approval, although no consumer has to move."
+        )
+        request = with_approvers_of(kit, request_empty_switch(unused_hsm, target))
+        planned = make_plan(session.home, request, _fresh_reader(session).sign_in, session.reporter)
+        session.operator.show_follow_up(planned)
+        if not _drive_switch(session, planned.plan, target.name.lower()):
+            return False
+        finished = [planned.plan.run_id]
+    sign_empty_return(kit, session.access, finished[-1])
+    return True
+
+
+def _report_remaining(
+    session: RecoverySession,
+    direction: Direction,
+    users: Stranded,
+    manual_switches: Mapping[str, str],
+) -> None:
+    """Say which consumers still use the HSM that is being left, and how to switch them.
+
+    Raises:
+        GuardError: a run can switch one of them, or no follow-up run comes next.
+    """
+    advice = advise_on_remaining(users, manual_switches)
+    if direction.continues and users.ids <= manual_switches.keys():
+        session.reporter.warning(f"⚠ No run can switch these consumers of {direction.source} now:")
+        for line in advice:
+            session.reporter.notice(f"  {line}")
+        return
+    session.runs = ()  # the recovery's result doesn't count the consumers that have moved since
+    advice += advise_way_back(users, manual_switches)
+    problem = f"these still use {direction.source}: {format_names(users.labels)}"
+    raise GuardError(problem, hint="\n".join(advice))
+
+
+def _open_switches(session: RecoverySession, source: str, target: str) -> list[RunId]:
+    """Return this machine's open runs that switch the consumers of one HSM to another."""
+    if not source or not session.home.has_runs():
+        return []
+    with session.home.open(only_reads=True) as store:
+        return find_open_switches(store, source, target, session.request.run_class)
+
+
+def _plan_switches(
+    session: RecoverySession, users: Stranded, target: HsmResource
+) -> Iterator[Planned]:
+    """Yield the plans that switch these consumers. Each is made only when it is needed."""
+    kit = session.request.kit
+    requests = list_switch_requests(
+        users, target, session.request.run_class, session.request.inputs
+    )
+    for request in requests:
+        with_approvers = with_approvers_of(kit, request) if kit else request
+        yield make_plan(
+            session.home, with_approvers, _fresh_reader(session).sign_in, session.reporter
+        )
+
+
+def _require_plans(session: RecoverySession, direction: Direction) -> None:
+    """Plan a switch without starting it, because cancelling a run for it can't be undone.
+
+    Raises:
+        DrError: the switch can't be planned, or a check would stop it.
+    """
+    try:
+        for planned in _plan_switches(session, *read_switch(_fresh_reader(session), direction)):
+            if planned.blocking:
+                session.operator.show_follow_up(planned)
+                raise GuardError(f"a check would stop the switch to {direction.target}")
+    except DrError as error:
+        hint = "No run was cancelled. Correct this, or end the open run with 'drengine cancel'."
+        error.hint = f"{error.hint}\n{hint} Then run this command again.".lstrip()
+        raise
+
+
+def _drive_switch(session: RecoverySession, run: Plan | RunId, target: str) -> bool:
+    """Drive and seal a switch; return whether it finished. Otherwise `session.stopped` is set."""
+    endpoint_tasks = _open_endpoint_tasks(session, target)
+    for task in endpoint_tasks:
+        session.reporter.warning(
+            f"⚠ Consumers that need a missing endpoint can't be switched to {target}. Unless"
+            f" it is done, pass on the task {task.id} now. For {format_task(task.record)}"
+        )
+    result = session.operator.drive(run)
+    if result.view.root.status is not RunStatus.FINISHED:
+        if endpoint_tasks and result.stopped is StopReason.FAILED:
+            ids = format_names([task.id for task in endpoint_tasks])
+            session.reporter.warning(
+                f"⚠ If a consumer can't reach {target}, the likely cause is a missing private"
+                f" endpoint ({ids}). For the commands: drengine actions list"
+            )
+        session.stopped = result
+        return False
+    # A switch isn't one of the incident's runs, so the closing screen lacks its losses.
+    for line in read_loss_lines(session.home, result.view):
+        session.reporter.warning(f"⚠ {line}")
+    session.seal(result.view.root_run)
+    return True
+
+
+def _open_endpoint_tasks(session: RecoverySession, hsm: str) -> list[Task]:
+    """Return the open tasks of the newest recovery that create private endpoints of an HSM."""
+    attempt = newest_attempt(session.all_runs, session.hsm)
+    if attempt is None or not attempt.is_here:
+        return []
+    with session.home.open(only_reads=True) as store:
+        return find_endpoint_tasks(read_run(store, attempt.run).open_tasks, hsm)
+
+
+def read_loss_lines(home: Home, view: RunView) -> list[str]:
+    """Return the sentences about what an ended run has recorded as lost."""
+    with home.open(only_reads=True) as store:
+        facts = read_facts(store, view.root_run, view.states)
+    return [one_line(line) for line in loss_lines(incident_losses([facts], None), facts)]
