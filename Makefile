@@ -26,7 +26,7 @@ help:
 	@echo "make locks      pin the packages again (UPGRADE=1: their newest releases)"
 	@echo "make clean      remove the virtual environment, build/, dist/ and caches"
 	@echo
-	@echo "The long checks and measurements are listed in CONTRIBUTING.md."
+	@echo "The long checks and measurements are listed in tests/README.md."
 
 # Test tools are for the other targets: a drill must not need what it does not use.
 # It is made again where the checkout was moved or copied, or an installation broke off.

@@ -1,7 +1,11 @@
 """Recover an Azure Managed HSM after a disaster, step by step from a runbook.
 
-`cli` defines the commands, `engine` drives a run, `actions` carry out its steps in Azure,
-`journal` stores what happened, and `evidence` reports and seals it. `lab` simulates Azure locally.
+`runbook` turns YAML into a frozen plan. `engine` decides a run's next step from its journal,
+`driver` performs it, and `actions` say what it does in Azure. `recover` chooses the runbooks after
+a loss, `protect` prepares for one, and `evidence` reports what happened. `cli` has the commands,
+and `lab` simulates Azure locally.
+
+Each package's docstring is its map. Only `api` and `testing` are public.
 """
 
 __version__ = "0.5.0.dev0"

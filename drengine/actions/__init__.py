@@ -1,7 +1,31 @@
-"""Do in Azure what the steps of a runbook ask for.
+"""Define what the steps of a runbook do in Azure, and what their guards and gates check.
 
-A new action is a class in the package of what it changes, such as `hsm` or `sql`, and is listed in
-`actions/registry`. `actions/action` defines what it must have. The packages `lookup`, `key_use`
-and `inventory` only read and compare, for the actions of all other packages. Azure is reached only
-through the interfaces in `azure/ports`.
+`action` starts with an example, and `registry` lists everything that a runbook can name.
+`discovery` looks up what a plan is based on.
+
+Actions, by what they work on:
+
+    hsm/           create or undelete an HSM, upload its security domain, prove its keys
+    backups/       full backup and full restore
+    sql/           SQL Managed Instances: keys, TDE protectors, failover groups, databases
+    consumers/     disk encryption sets, storage accounts and SQL Database servers
+    sqlserver/     SQL Server on machines
+    standby/, regions/, keys/, vaults/
+                   a standby HSM; a second region; key rotation; a pair of Key Vault vaults
+    follow_up/     the resources around a recovered HSM
+    daily_check/, rehearsal/
+                   the steps of the daily check; a temporary copy of an HSM
+
+What they share:
+
+    lookup/, key_use/, inventory/
+                   find a step's HSMs and storage; who uses a key; take an inventory
+    facts/         what guards and gates read
+    rules/         pure checks of facts
+    shapes/        the types of facts and discoveries
+    gate_wording/  what an approver reads: `request.describe_request`
+
+An action leaves a manual task by storing a `ManualTask` with `task_outputs`.
+
+May import `ceremony`, `estate`, `engine`, `runbook` and `common`; of `azure`, only `azure/ports`.
 """

@@ -1,6 +1,16 @@
 """Communicate with Azure: sign in, send requests, and parse the responses.
 
-`azure/ports` defines the interfaces that the rest of the program uses.
+    ports                    the interfaces that actions and the driver use
+    cloud, auth              open all services over one signed-in session
+    pipeline, transport      send a request once: accepted, refused, or unknown
+    hsms, hsm_data           Managed HSM: Resource Manager, and the data plane
+    sql, consumers, vaults   SQL Managed Instance, other consumers of keys, and Key Vault
+    storage                  the backups in Blob Storage
+
+`trace` in `hsms` says whether an HSM exists, is soft-deleted or is gone. `read_timeouts` decides
+how long a read may hang, and `tenant` searches all subscriptions.
+
+May import `estate`, `engine`, `runbook` and `common`.
 """
 
 import platform

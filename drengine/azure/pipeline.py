@@ -39,7 +39,6 @@ from drengine.azure.responses import (
     retry_after_seconds,
     service_error,
 )
-from drengine.azure.single_try import is_asking_once
 from drengine.azure.transport import SharedTransport
 from drengine.common.errors import (
     SIGN_IN,
@@ -50,6 +49,7 @@ from drengine.common.errors import (
     Throttled,
     UnknownOutcome,
 )
+from drengine.common.single_try import is_asking_once
 from drengine.estate.azure_error_codes import is_by_firewall, is_by_policy
 
 T = TypeVar("T")

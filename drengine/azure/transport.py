@@ -44,11 +44,11 @@ from drengine.azure.request_log import (
     redacted_path,
 )
 from drengine.azure.responses import ahead_ms, normalize_code, redact, retry_after_seconds
-from drengine.azure.single_try import is_asking_once
 from drengine.common import failpoints
 from drengine.common.addresses import is_loopback
 from drengine.common.clock import ACTIVITY
 from drengine.common.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
+from drengine.common.single_try import is_asking_once
 from drengine.engine.state.operations import Exchange
 
 LAB_HEADER: Final = "x-drengine-lab"

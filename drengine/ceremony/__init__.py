@@ -1,7 +1,12 @@
 """Turn a security domain and its custodians' keys into a restore blob.
 
-`ceremony/documents` holds the files that people exchange, `ceremony/crypto` the cryptography,
-`ceremony/workers` the processes that hold keys, `ceremony/session` an open ceremony, and
-`ceremony/register` the custodians with their proofs. Nothing is imported here, so that reading
-a blob does not load cryptography.
+    session/     a ceremony: `session` with sealed shares, or `combine` with all keys on one machine
+    register/    the custodians, and their proofs that they still have their keys
+    workers/     the short-lived processes that hold keys
+    crypto/      JWE and Shamir's secret sharing
+    documents/   the files that people exchange
+
+Nothing is imported here, so that reading a blob does not load cryptography.
+
+May import `estate`, `engine`, `runbook` and `common`.
 """

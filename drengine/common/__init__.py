@@ -1,5 +1,17 @@
-"""Define the plain values that all other packages share.
+"""Provide the helpers that all other packages share.
 
-Nothing here reads a clock, a file or the network. Every value is frozen, and all except secrets
-can be written as canonical JSON.
+    errors, error_codes, traits   what drengine raises, and what its codes mean
+    text, shell                   text as people save and read it; commands that can be pasted
+    canonical_json, json_values   JSON that can be signed; JSON of an unknown type
+    ids, azure_ids, addresses     the syntax of names, ids and URLs
+    clock, times                  the present time; UTC text
+    files, system/                bounded reads and atomic writes; what differs on Windows
+    keyfiles/, secret             private keys and certificates; values that are never shown
+    gather, single_try            concurrent calls; reads without retries
+    installation                  the shipped files, and the hash of the package
+    failpoints                    places at which a test can stop the process
+
+Read a path that a person typed with `files.typed_path` or `files.readable_path`.
+
+May import no other package.
 """

@@ -1,27 +1,21 @@
-"""Drive a run: decide what is next, do it, and record it in the run's journal.
+"""Keep the journal of a run, compute its state from that, and decide what it does next.
 
-A run's state is computed from its records alone, so a new process can resume it after a crash.
+A run's state follows from its records alone, so a new process can resume it after a crash. The
+engine sends nothing to Azure: `driver` performs what it decides.
 
-Where a run is created and driven (`runs/drive` calls both):
+    core/      `fold` applies records to the state, `decide` returns the next commands, and
+               `lifecycle` has the state machines of a step and of a run; all pure
+    state/     the types of records and of a run's state
+    journal/   the stores: SQLite and PostgreSQL
+    trust/     keys, signatures, and whose approval is accepted
 
-- `create_run.create_run` writes record 0 and reserves the run's target HSMs.
-- `driver.drive` is the loop. `core/decide` returns commands, `send` and `perform` carry them out,
-  `chain` appends their records, and `core/fold` applies those to the state.
+Read a run's state with `run_state.read_state`, or only its record 0 with the store's
+`first_record`. A process caches both, so don't change what they return.
 
-Where a request is sent:
+To decide something about an error, a finding or a stop, give it a `Trait` from `common/traits`, and
+read that with `state/read_traits`. Never search its sentences.
 
-- `send._send_once` makes the last checks, records the intent, sends, and records the response.
-- `send.probe` and `core/decide._decide_in_doubt` reconcile a step whose response was lost.
-- `hosts` keeps two hosts from sending for the same run.
-
-Where an approval is checked:
-
-- when it arrives: `inbox.check_signature` checks its signature (`engine/trust/check_approval`), and
-  `core/signals.judge` its role and whether it is for the gate's current request;
-- before each request: `core/gates` says which gates guard the step, and `check_gates` checks that
-  their approvals are still valid and that the approved facts are unchanged.
-
-`core/` is pure; `core/lifecycle` defines the statuses of a step and of a run.
+May import only `runbook` and `common`.
 
 Terms:
 

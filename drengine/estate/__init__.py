@@ -1,1 +1,15 @@
-"""Describe HSMs and their consumers."""
+"""Describe HSMs and their consumers as plain values, and draw conclusions from them. Pure.
+
+    azure_resources      what is read from Azure
+    azure_error_codes    how long each of Azure's errors is retried, and what it proves
+    inventory            what an HSM and its consumers held before a loss
+    complete_inventory   what an inventory keeps of the one before
+    hsm/                 roles, tags, endpoints; which backups count; which HSM is in production
+    consumers/           who uses a key, whether they have it, and the auto-heal window
+    differences/         how the present differs from an inventory
+    recovery/            the purpose and outcome of a run, and what it leaves to its follow-up
+
+Nothing here reads a clock, a file or the network.
+
+May import `engine`, `runbook` and `common`.
+"""

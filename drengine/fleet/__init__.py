@@ -1,10 +1,10 @@
 """Drive many runs on many hosts: workers, campaigns, and the tables that they share.
 
-The commands are in `cli/fleet`. Planning and driving are calls of `app`.
+The commands are in `cli/fleet`. Planning and driving are calls of `runs`.
 
 submit_plans      create runs and leave them to the workers
 celery_worker     the worker process and its broker; a message is only the id of a run or drill
-watch             its threads: offer due runs, send alerts, notifications and the heartbeat
+worker_threads    its threads: offer due runs, send alerts, notifications and the heartbeat
 slots             how many runs it drives, with or without the broker
 continue_run      what it does with a message: drive a run for one turn, or begin a drill
 
@@ -21,4 +21,6 @@ campaign_tables   the tables of campaigns and drills
 
 Workers of different versions share a broker and these tables during an upgrade. So the task's
 name, the queue's name, messages and rows never contain the path of a Python module.
+
+May import `protect` and the packages below it. Only this package imports Celery.
 """

@@ -1,5 +1,17 @@
-"""Define the formats of `drengine.yaml` and the kit, and decide which files in a kit are valid.
+"""Open and maintain the kit: a blob container or shared folder with what a recovery needs.
 
-The kit is untrusted transport: someone who can write to it may make it useless, and must gain
-nothing else. `kit` reads and writes it.
+It has the configuration, people's public keys and roles, inventories, check results and journals.
+Owners sign its configuration and people as a chain of versions. A version's "words" are its
+fingerprint, in a form that people can read aloud. Each machine keeps a copy of what it has
+verified.
+
+    find, known_kits           which kit a command uses, and when a machine may change to another
+    open, anchor, kit          `open.open_kit` verifies the versions, and returns a `Kit`
+    open_from_request          the same for a person who has only a request file
+    publish, manage_people     sign a new version
+    messages, journals         a run's requests to people, and its journal's copy
+    production, results        which HSM is in production, and how runs have ended
+    format/                    the files, and which signatures count
+
+May import `host` and the packages below it.
 """

@@ -1,9 +1,17 @@
-"""The lab: a local Azure on one loopback port, for drills and tests.
+"""Simulate Azure on one loopback port, for drills and tests.
 
-It serves unmodified Azure clients under Azure's public host names, with real RSA,
-real secret sharing and real wrapped keys. It connects only to itself, and from the rest
-of the project it imports only `drengine.common.errors`, `drengine.common.shell` and
-`drengine.common.text`.
+The lab serves unmodified Azure clients under Azure's public host names, with real RSA, real secret
+sharing and real wrapped keys. It connects only to itself.
+
+    commands, serve      start and control a lab; its process
+    server, dispatch     from a connection to the handler of a route
+    estate, disasters    build the resources, and lose them
+    faults, settings     injected errors; behaviour that Microsoft doesn't document
+    arm/, hsm/, sql/, blob/, consumers/
+                         the services; `arm/outage` is how a lost region responds
+
+May import only `errors`, `shell` and `text` of `common`, so that it doesn't share the product's
+assumptions about Azure. Only `cli` and `drills` import it.
 """
 
 from __future__ import annotations

@@ -1,1 +1,11 @@
-"""Protect an HSM before a loss."""
+"""Prepare for the loss of an HSM, and check that it could be recovered.
+
+    init/            set up an estate and its kit: `set_up`
+    check/           the daily check: `daily`
+    probe/           whether the HSM serves its keys, every minute: `run`
+    schedule/        the files of the scheduled jobs (`write`), and the standby's refresh
+    readiness/       `drengine ready` (`assess`) and `drengine inventory`
+    recovery_plan/   the signed recovery plan and the emergency card: `document`
+
+May import `recover` and the packages below it.
+"""

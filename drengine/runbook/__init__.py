@@ -1,5 +1,14 @@
-"""Read runbooks, make plans from them, and evaluate their expressions.
+"""Turn a runbook's YAML and its inputs into a frozen plan.
 
-Nothing here opens a file, reads a clock or talks to a service. What a plan needs from outside
-is passed in as a function.
+    loading/       YAML -> runbook: `loader.load_runbook`; `extension` merges `extends`
+    planning/      runbook, inputs and discoveries -> plan: `planner`
+    expressions/   the `${…}` expressions
+    types/         runbook, plan, findings, and the catalogue of what a runbook can name
+
+The modules beside these serve several of them, such as `graph` for the order of steps.
+
+Nothing here opens a file, reads a clock or talks to a service. The caller passes in the catalogue
+of actions, and a function for whatever a plan needs from outside.
+
+May import only `common`.
 """

@@ -7,17 +7,15 @@ azure-cli (build/azure-cli or .venv-az) there is nothing to compare, and nothing
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-from support import launcher
+from support import domain_writer, launcher
 
 ROOT = Path(__file__).parents[2]
 QUORUM, CUSTODIANS = 3, 10
@@ -32,24 +30,11 @@ def az_command() -> Path | None:
     return None
 
 
-def domain_writer() -> Any:
-    """The tests' own writer of security domains."""
-    place = ROOT / "tests" / "unit" / "ceremony" / "domain_writer.py"
-    spec = importlib.util.spec_from_file_location("ceremony_domain_writer", place)
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
-    return module
-
-
 def write_ceremony(folder: Path) -> list[Path]:
     """Write a domain, an exchange certificate and a quorum's keys; return the keys' paths."""
-    writer = domain_writer()
-    people = [writer.person(number) for number in range(1, CUSTODIANS + 1)]
-    (folder / "sd.json").write_bytes(writer.write_domain(people, QUORUM).data)
-    (folder / "exchange.cer").write_bytes(writer.person(99).certificate_pem)
+    people = [domain_writer.person(number) for number in range(1, CUSTODIANS + 1)]
+    (folder / "sd.json").write_bytes(domain_writer.write_domain(people, QUORUM).data)
+    (folder / "exchange.cer").write_bytes(domain_writer.person(99).certificate_pem)
     paths = [folder / f"{number}.key" for number in range(1, QUORUM + 1)]
     for path, one in zip(paths, people, strict=False):
         path.write_bytes(one.key_pem())

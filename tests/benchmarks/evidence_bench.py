@@ -12,7 +12,6 @@ reads the same files, so that a slow machine shows. A run of 10,000 steps is ren
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import json
 import resource
 import subprocess
@@ -21,10 +20,11 @@ import tempfile
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
-from support import launcher
+from support import launcher, recovery_stories
+from support.forged_bundles import Signers
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.common.canonical_json import canonical
@@ -35,7 +35,6 @@ from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.render import render_html
 
-TALES = Path(__file__).resolve().parents[1] / "unit" / "evidence"
 GOALS = {
     "drill_seal_seconds": 2.0,
     "drill_verify_seconds": 1.0,
@@ -73,18 +72,6 @@ print(json.dumps({
 """
 
 
-def _load(name: str) -> ModuleType:
-    """Load the storyteller of the evidence tests; it is no package."""
-    known = f"evidence_{name}"
-    if known not in sys.modules:
-        spec = importlib.util.spec_from_file_location(known, TALES / f"{name}.py")
-        if spec is None or spec.loader is None:
-            raise SystemExit(f"{TALES / name}.py is not there")
-        sys.modules[known] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[known])
-    return sys.modules[known]
-
-
 def evidence(drill: Path | None = None) -> dict[str, float]:
     """Return every figure; `drill` is what `drengine drill --out` left."""
     figures = {} if drill is None else of_drill(drill)
@@ -98,7 +85,7 @@ def evidence(drill: Path | None = None) -> dict[str, float]:
 def of_drill(out: Path) -> dict[str, float]:
     """Seal the drill's journals once more, and verify its bundle as a user does."""
     (bundle,) = (path for path in out.iterdir() if path.name.startswith("r-"))
-    cast = _load("forging").Cast(out / "bench-trust")
+    cast = Signers(out / "bench-trust")
     store, run = _store_of(bundle), RunId(bundle.name)
     began = time.perf_counter()
     seal(store, SealRequest(run, out / "again", cast.sealer))
@@ -164,7 +151,7 @@ def _verified(bundle: Path, trust: Path, warm: Path) -> dict[str, Any]:
 
 def of_records(place: Path) -> dict[str, float]:
     """Verify a long run; compare its memory with that of a short one."""
-    cast = _load("forging").Cast(place / "trust")
+    cast = Signers(place / "trust")
     small = _long_run(place / "small", cast, RECORDS // 10)
     large = _long_run(place / "large", cast, RECORDS)
     short, long = (_verified(each, cast.trust, small) for each in (small, large))
@@ -183,10 +170,9 @@ def of_records(place: Path) -> dict[str, float]:
 
 def _long_run(folder: Path, cast: Any, records: int) -> Path:
     """Seal a plain recovery in which the service took very many looks."""
-    tell = {**vars(_load("story")), **vars(_load("tales"))}
     cast.number = 0
     store = MemoryStore()
-    story = tell["Story"](store, tell["make_plan"](), cast=cast)
+    story = Story(store, make_plan(), cast=cast)
     follow = story.followed
 
     def followed(step: str, minutes: float, run: str | None = None) -> object:
@@ -195,7 +181,7 @@ def _long_run(folder: Path, cast: Any, records: int) -> Path:
         return follow(step, minutes, run)
 
     story.followed = followed
-    tell["recover"](story)
+    recovery_stories.recover(story)
     request = SealRequest(story.run, folder, cast.sealer)
     return seal(store, request)
 
@@ -228,12 +214,11 @@ def _state(story: Any, state: Any) -> Any:
 
 def of_report() -> dict[str, float]:
     """Render a run of many child runs as one page."""
-    tell = {**vars(_load("story")), **vars(_load("tales"))}
     groups = [{"name": f"fog-{n}", "id": f"/subscriptions/s/fog-{n}"} for n in range(STEPS // 3)]
-    tell["finish"].__globals__["GROUPS"] = groups
+    recovery_stories.GROUPS = groups
     store = MemoryStore()
-    plan = tell["make_plan"](groups=groups)
-    tell["recover"](tell["Story"](store, plan))
+    plan = make_plan(groups=groups)
+    recovery_stories.recover(Story(store, plan))
     facts = collect(plan, {row.run: store.read(row.run) for row in store.runs()})
     steps = sum(len(run.steps) for run in facts.runs)
     began = time.perf_counter()

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 
 from drengine.engine.journal.sqlite import SqliteStore
 from drengine.evidence.corrective_actions_store import (
@@ -16,8 +16,6 @@ from drengine.evidence.corrective_actions_store import (
     read_actions,
     read_actions_document,
 )
-
-STORIES = Path(__file__).parents[1] / "unit/evidence/conftest.py"
 
 
 @pytest.fixture
@@ -128,14 +126,13 @@ def test_the_catalogue_is_explained_and_one_action_in_full(command):
 @pytest.fixture
 def runs(home):
     """Two runs that are over: one without a hitch, one in which much went wrong."""
-    spec = importlib.util.spec_from_file_location("action_stories", STORIES)
-    stories = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(stories)
-    story, tales = stories.load("story"), stories.load("tales")
     with SqliteStore(home) as store:
         return [
-            tale(story.Story(store, story.make_plan(target_hsm=name))).run
-            for name, tale in (("one", tales.recover), ("two", tales.troubled))
+            tale(Story(store, make_plan(target_hsm=name))).run
+            for name, tale in (
+                ("one", recovery_stories.recover),
+                ("two", recovery_stories.troubled),
+            )
         ]
 
 

@@ -13,7 +13,7 @@ from base64 import b64decode, b64encode
 from dataclasses import replace
 
 import pytest
-from support.gated_run import Place, Token
+from support.gated_run import GatedRun, Token
 
 from drengine.cli.decisions.signer import signer_from_options
 from drengine.driver.inbox import note_request_of
@@ -68,7 +68,7 @@ def open_gate(home, tmp_path):
     def begin(**options):
         now = time.time_ns() // 1_000_000
         register = read_trust(tmp_path / "trust").register
-        place = Place(store=SqliteStore(home), register=register, now=now, **options)
+        place = GatedRun(store=SqliteStore(home), register=register, now=now, **options)
         place.store.put_document(place.chain.run, "approvers", register.to_json())
         places.append(place)
         return place

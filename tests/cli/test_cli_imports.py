@@ -8,7 +8,7 @@ import sys
 import time
 
 import pytest
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 from drengine.common.keyfiles import encryption
 from drengine.engine.journal.sqlite import SqliteStore
@@ -48,7 +48,7 @@ def waiting(home, tmp_path, monkeypatch):
     ada = Approver("ada", (ROLE,), (TrustedPublicKey("p256", keyid_of(public), public),))
     register = ApproverRegister((ada, Person("bruno", ROLE).entry))
     with SqliteStore(home) as store:
-        place = Place(store=store, register=register, now=time.time_ns() // 1_000_000)
+        place = GatedRun(store=store, register=register, now=time.time_ns() // 1_000_000)
         store.put_document(place.chain.run, "approvers", register.to_json())
         yield place
 

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from support import domain_writer
 from support.kit_changes import revoke, runbook, sign_as_released, store
 from support.kits import Site, first_content, private_key, with_person
-from unit.ceremony.conftest import load_writer
 
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
@@ -40,14 +40,13 @@ class Keyboard(io.StringIO):
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    writer = load_writer()
-    holders = [writer.person(number) for number in range(1, 5)]
+    holders = [domain_writer.person(number) for number in range(1, 5)]
     for number, holder in enumerate(holders, 1):
         (tmp_path / f"{number}.key").touch(0o600)
         (tmp_path / f"{number}.key").write_bytes(holder.key_pem())
         (tmp_path / f"{number}.cer").write_bytes(holder.certificate_pem)
     for name in ("other.json", "sd.json"):
-        (tmp_path / name).write_bytes(data := writer.write_domain(holders[:3], 2).data)
+        (tmp_path / name).write_bytes(data := domain_writer.write_domain(holders[:3], 2).data)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PASSPHRASE", PASSPHRASE)
     monkeypatch.setenv("DRENGINE_KEY_PASSPHRASE_REF", "env:PASSPHRASE")

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.unverified_sender import current_call, identity, it, send, sender
+from support.unverified_sender import current_call, identity, send, sender, unverified_run
 
 from drengine.cli import output
 from drengine.cli.ceremony.guided import questions
@@ -27,7 +27,7 @@ from drengine.runs.drive.with_kit import operator_signer
 from drengine.runs.status import command_prefix
 from drengine.runs.status.waits import APPROVE, CEREMONY
 
-__all__ = ["it"]  # a fixture
+__all__ = ["unverified_run"]  # a fixture
 
 
 LAB = "drengine lab exec"
@@ -129,7 +129,9 @@ def test_advice_says_whether_a_custodian_is_spare(monkeypatch, enrolled, ending)
     assert line.endswith(ending)
 
 
-def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypatch, capsys):
+def test_each_question_for_the_security_domain_file_says_who_has_it(
+    unverified_run, monkeypatch, capsys
+):
     members = [
         manage_people.KitMember(
             "ada", (), "+41 2", custodian=True, domain_shown="2026-01-02T03:04:05Z"
@@ -140,7 +142,7 @@ def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypa
     monkeypatch.setattr(questions, "list_members", lambda _: members)
     monkeypatch.setattr(questions, "read_expected_domain", lambda path, _: path.name.encode())
     monkeypatch.setattr(sys, "stdin", Screen("\nsd.json\n"))
-    assert questions.find_domain(Mailbox(it.adas)) == b"sd.json"
+    assert questions.find_domain(Mailbox(unverified_run.adas_kit)) == b"sd.json"
     shown = capsys.readouterr().err
     assert shown.count("ask a custodian to send you that file") == 2
     assert (
@@ -149,69 +151,90 @@ def test_each_question_for_the_security_domain_file_says_who_has_it(it, monkeypa
 
 
 def test_before_the_first_approval_a_custodian_is_told_to_approve_and_sees_nothing_of_the_call(
-    it, command, monkeypatch
+    unverified_run, command, monkeypatch
 ):
-    save_identity(it.adas.home, replace(identity("ben"), kit=it.site.address))
-    monkeypatch.setenv("DRENGINE_HOME", str(it.adas.home.folder))
+    save_identity(
+        unverified_run.adas_kit.home, replace(identity("ben"), kit=unverified_run.site.address)
+    )
+    monkeypatch.setenv("DRENGINE_HOME", str(unverified_run.adas_kit.home.folder))
     assert "No ceremony is waiting" in command("ceremony").out
-    send(it, sender(it))
+    send(unverified_run, sender(unverified_run))
     shown = command("ceremony").out
     assert "You can be one of the two" in shown
     assert "run: drengine approve\n" in shown
-    assert [secret for secret in ("dora", it.run, "No ceremony is") if secret in shown] == []
+    assert [
+        secret for secret in ("dora", unverified_run.run, "No ceremony is") if secret in shown
+    ] == []
     listed = command("ceremony", "-o", "json").document
     assert (listed["waiting"], listed["unverified_run_waits"]) == ([], True)
-    carried = command("ceremony", "--file", exchange_folder(it.kit.home.folder, it.run) / CALL_FILE)
+    carried = command(
+        "ceremony",
+        "--file",
+        exchange_folder(unverified_run.kit.home.folder, unverified_run.run) / CALL_FILE,
+    )
     assert "two people must first approve it" in carried.err
 
 
-def start_incident(it):
-    dora = sender(it)
-    call = replace(current_call(it), run_class="incident")
-    dora.announce(it.kit, it.store, calls.read_run(it.store, it.run), call)
-    it.kit.flush()
+def start_incident(unverified_run):
+    dora = sender(unverified_run)
+    call = replace(current_call(unverified_run), run_class="incident")
+    dora.announce(
+        unverified_run.kit,
+        unverified_run.store,
+        calls.read_run(unverified_run.store, unverified_run.run),
+        call,
+    )
+    unverified_run.kit.flush()
     return dora
 
 
 def test_an_owner_is_offered_the_role_operator_only_for_whoever_has_started_an_incident(
-    it, monkeypatch, capsys
+    unverified_run, monkeypatch, capsys
 ):
-    start_incident(it)
-    (request,) = manage_people.pending_join_requests(it.adas)
+    start_incident(unverified_run)
+    (request,) = manage_people.pending_join_requests(unverified_run.adas_kit)
     wishes = manage_people.PeopleChanges(0)
     for name in ("dora", "eve"):
         joined = replace(request, name=name, key=identity(name).key, roles=())  # as `join` asks
         monkeypatch.setattr(sys, "stdin", Screen(f"{joined.code}\n\n"))
-        people_cli._ask_to_admit(it.adas, wishes, name, [joined], ["operator"])
+        people_cli._ask_to_admit(unverified_run.adas_kit, wishes, name, [joined], ["operator"])
     assert wishes.roles == [("dora", ("operator",)), ("eve", ())]
-    assert capsys.readouterr().err.count(f"has started the incident {it.run}.") == 1
+    assert capsys.readouterr().err.count(f"has started the incident {unverified_run.run}.") == 1
 
 
 def test_the_list_of_people_has_the_command_for_a_deputy_who_was_admitted_without_the_role(
-    it, monkeypatch
+    unverified_run, monkeypatch
 ):
-    start_incident(it)
-    (request,) = manage_people.pending_join_requests(it.adas)
-    monkeypatch.setattr(manage_people, "unsigned_incidents", lambda _: [(it.run, "", "")])
+    start_incident(unverified_run)
+    (request,) = manage_people.pending_join_requests(unverified_run.adas_kit)
+    monkeypatch.setattr(
+        manage_people, "unsigned_incidents", lambda _: [(unverified_run.run, "", "")]
+    )
     monkeypatch.setattr(manage_people, "confirmed_calls", manage_people.unverified_calls)
-    admitted = admit(it.adas.content.people, request, 0)
+    admitted = admit(unverified_run.adas_kit.content.people, request, 0)
     with_role = change_roles(admitted, "dora", 0, add=["operator"])
     names = [
-        manage_people.starters_without_role(_with_people(it.adas, known, monkeypatch))
+        manage_people.starters_without_role(
+            _with_people(unverified_run.adas_kit, known, monkeypatch)
+        )
         for known in (admitted, with_role)
     ]
     assert names == [["dora"], []]
     lines = people_cli._format_people(
-        people_cli._people_json(_with_people(it.adas, admitted, monkeypatch), ())
+        people_cli._people_json(_with_people(unverified_run.adas_kit, admitted, monkeypatch), ())
     )
     assert "  An owner runs: drengine people --role dora=operator" in lines
 
 
-def test_a_person_without_the_role_operator_gets_the_owner_s_exact_command(it, monkeypatch):
-    start_incident(it)
-    (request,) = manage_people.pending_join_requests(it.adas)
-    save_identity(it.kit.home, identity("dora"))
-    kit = _with_people(it.kit, admit(it.kit.content.people, request, 0), monkeypatch)
+def test_a_person_without_the_role_operator_gets_the_owner_s_exact_command(
+    unverified_run, monkeypatch
+):
+    start_incident(unverified_run)
+    (request,) = manage_people.pending_join_requests(unverified_run.adas_kit)
+    save_identity(unverified_run.kit.home, identity("dora"))
+    kit = _with_people(
+        unverified_run.kit, admit(unverified_run.kit.content.people, request, 0), monkeypatch
+    )
     with pytest.raises(UsageError, match="dora is not an operator") as refused:
         operator_signer(kit, None)
     assert refused.value.hint == "An owner gives that role: drengine people --role dora=operator"
@@ -223,12 +246,14 @@ def _with_people(kit, known, monkeypatch):
     return kit
 
 
-def test_the_code_of_another_waiting_person_is_named_and_admits_nobody(it, monkeypatch, capsys):
-    start_incident(it)
-    (request,) = manage_people.pending_join_requests(it.adas)
+def test_the_code_of_another_waiting_person_is_named_and_admits_nobody(
+    unverified_run, monkeypatch, capsys
+):
+    start_incident(unverified_run)
+    (request,) = manage_people.pending_join_requests(unverified_run.adas_kit)
     dora, eve = (replace(request, name=name, key=identity(name).key) for name in ("dora", "eve"))
     wishes = manage_people.PeopleChanges(0)
     monkeypatch.setattr(sys, "stdin", Screen(f"{eve.code}\n\n"))
-    people_cli._ask_to_admit(it.adas, wishes, "dora", [dora, eve], ["operator"])
+    people_cli._ask_to_admit(unverified_run.adas_kit, wishes, "dora", [dora, eve], ["operator"])
     assert wishes.admit == []
     assert "this is the code of eve, not of dora" in capsys.readouterr().err

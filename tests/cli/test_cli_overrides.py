@@ -8,7 +8,7 @@ import re
 import shlex
 
 import pytest
-from support.sent_records import of, unknown
+from support.sent_records import step_records, unknown
 
 from drengine.cli.decisions.override import ask_for_outcomes
 from drengine.common.canonical_json import sha256_hex
@@ -26,7 +26,7 @@ CHECKED = {**TICKET, "with": {**TICKET["with"], "check": ["show"]}}
 GATE = {"id": "approve", "title": "Approve it", "gate": {"ask": "Continue?"}}
 OUTPUT = "${steps.ticket.outputs.output}"
 NOT_PRINTED = {"message": "the result is not as expected: outputs: not printed: id"}
-FOUND = of("ticket", (R.OUTCOME_FOUND, {"outputs": {}}))
+FOUND = step_records("ticket", (R.OUTCOME_FOUND, {"outputs": {}}))
 
 
 def using(text, **more):
@@ -116,7 +116,7 @@ def test_the_advised_resolve_has_the_needed_outputs_and_is_accepted(
 def test_a_command_that_was_resolved_without_its_output_can_be_resolved_again(
     command, begin, advised, later, outcome
 ):
-    failed = of("ticket", (R.STEP_FAILED, {"error": NOT_PRINTED}), *later)
+    failed = step_records("ticket", (R.STEP_FAILED, {"error": NOT_PRINTED}), *later)
     begin(TICKET).tell(*unknown("ticket"), *FOUND, *failed)
     assert "id=VALUE" in advised()[0]
     assert command(*filled(advised()[outcome])).code == 0
@@ -124,13 +124,13 @@ def test_a_command_that_was_resolved_without_its_output_can_be_resolved_again(
 
 
 def test_a_command_that_never_started_is_not_resolved(command, begin):
-    begin(TICKET).tell(*of("ticket", (R.STEP_FAILED, {"error": {"message": "no"}})))
+    begin(TICKET).tell(*step_records("ticket", (R.STEP_FAILED, {"error": {"message": "no"}})))
     assert command("resolve", RUN, "ticket", "--found", "--set", "id=1", *REASON).code == 3
 
 
 def test_a_step_that_succeeded_without_an_output_gets_only_that(command, begin, advised):
-    succeeded = of("ticket", (R.STEP_SUCCEEDED, {"outputs": {"id": "1"}}))
-    failed = of("use", (R.STEP_FAILED, {"error": {"message": "there is no `output`"}}))
+    succeeded = step_records("ticket", (R.STEP_SUCCEEDED, {"outputs": {"id": "1"}}))
+    failed = step_records("use", (R.STEP_FAILED, {"error": {"message": "there is no `output`"}}))
     told = begin(TICKET, using(OUTPUT)).tell(*unknown("ticket"), *FOUND, *succeeded, *failed)
     (found,) = advised()
     assert command(*filled(found), "--set", "id=2").code == 3
@@ -183,7 +183,7 @@ def test_an_override_names_the_gate_that_still_holds_the_run(command, begin, mar
     told = begin(GATE, before, PLAIN).asks("approve")
     next_command = f"drengine approve {RUN} approve"
     if state == "rejected":
-        told.tell(*of("approve", (R.GATE_REJECTED, {"error": {"code": REJECTED}})))
+        told.tell(*step_records("approve", (R.GATE_REJECTED, {"error": {"code": REJECTED}})))
         next_command = f"drengine resume {RUN}"
     in_json = ("-o", "json")
     ended = (
@@ -196,7 +196,7 @@ def test_an_override_names_the_gate_that_still_holds_the_run(command, begin, mar
 
 
 def test_a_gate_that_has_passed_is_not_named(command, begin):
-    passed = of("approve", (R.STEP_SUCCEEDED,))
+    passed = step_records("approve", (R.STEP_SUCCEEDED,))
     begin(GATE, PLAIN).asks("approve").tell(*passed, *unknown("ticket"))
     ended = command("resolve", RUN, "ticket", "--found", *REASON, "-o", "json")
     assert ended.document["held_by"] == []
@@ -210,8 +210,8 @@ def test_a_rejection_that_no_process_has_read_is_named(command, begin):
 
 
 def test_a_skipped_step_gets_the_outputs_that_a_later_step_has_missed(command, begin, advised):
-    skipped = of("ticket", (R.STEP_SKIPPED, {"by": "operator:ada"}))
-    failed = of("use", (R.STEP_FAILED, {"error": {"message": "there is no id"}}))
+    skipped = step_records("ticket", (R.STEP_SKIPPED, {"by": "operator:ada"}))
+    failed = step_records("use", (R.STEP_FAILED, {"error": {"message": "there is no id"}}))
     told = begin(TICKET, using("${steps.ticket.outputs.id}")).tell(*skipped, *failed)
     (found,) = advised()
     assert (command(*filled(found)).code, given(told)) == (0, [{"id": "7"}])

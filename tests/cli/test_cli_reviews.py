@@ -2,35 +2,26 @@
 
 from __future__ import annotations
 
-import importlib.util
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support import recovery_stories
+from support.forged_bundles import Signers
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.engine.trust.keys import save_key
 from drengine.evidence.bundle.seal import SealRequest, seal
 
-HERE = Path(__file__).parents[1] / "unit/evidence"
 PASSPHRASE = "a passphrase for tests only"
-
-
-def load(name):
-    spec = importlib.util.spec_from_file_location(f"reviews_{name}", HERE / f"{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 @pytest.fixture
 def sealed(tmp_path, monkeypatch):
     """A sealed bundle, the folder that trusts its people, and the key file of one of them."""
-    stories = load("conftest")
-    story, tales, forging = (stories.load(name) for name in ("story", "tales", "forging"))
-    cast = forging.Cast(tmp_path / "trust")
+    cast = Signers(tmp_path / "trust")
     store = MemoryStore()
-    told = tales.recover(story.Story(store, story.make_plan(), cast=cast))
+    told = recovery_stories.recover(Story(store, make_plan(), cast=cast))
     bundle = seal(store, SealRequest(told.run, tmp_path / "bundle", cast.sealer))
     name, private = next(iter(cast.private.items()))
     save_key(private, tmp_path / "own.pem", PASSPHRASE.encode())

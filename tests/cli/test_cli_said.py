@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 
 import pytest
-from support.sent_records import of, sent, unknown
+from support.sent_records import sent, step_records, unknown
 
 from drengine.common.ids import RunId
 from drengine.engine.state.records import RecordType as R
@@ -17,12 +17,16 @@ OPERATION = {"operation": {"kind": "arm", "url": "https://x"}}
 def done(step="create-hsm"):
     return [
         *sent(step),
-        *of(step, (R.ANSWER_OPERATION, OPERATION), (R.OPERATION_SUCCEEDED,), (R.STEP_SUCCEEDED,)),
+        *step_records(
+            step, (R.ANSWER_OPERATION, OPERATION), (R.OPERATION_SUCCEEDED,), (R.STEP_SUCCEEDED,)
+        ),
     ]
 
 
 def failed(step):
-    return of(step, (R.STEP_BEGUN, {"attempt": 1}), (R.STEP_FAILED, {"error": {"message": "no"}}))
+    return step_records(
+        step, (R.STEP_BEGUN, {"attempt": 1}), (R.STEP_FAILED, {"error": {"message": "no"}})
+    )
 
 
 RESOLVE = ("resolve", RUN, "create-hsm", "--reason", "looked")
@@ -77,7 +81,9 @@ def test_a_second_word_behind_one_that_waits_is_refused_and_not_sent(
     assert told.signals() == before
     assert command("status", "-o", "json").document["next"] == [f"drengine resume {RUN}"]
     # Once it is taken in and the outcome is unknown again, the next word counts.
-    told.tell(*of("create-hsm", (R.OUTCOME_ABSENT, {"reason": "slip", "signal": before[0].id})))
+    told.tell(
+        *step_records("create-hsm", (R.OUTCOME_ABSENT, {"reason": "slip", "signal": before[0].id}))
+    )
     told.tell(*unknown()[1:])
     assert command(second[0], RUN, "create-hsm", *second[1:], "--as", "bob").code == 0
 
@@ -106,8 +112,12 @@ def test_a_skip_behind_a_word_that_waits_is_refused(command, story, tmp_path):
 def test_an_outcome_of_what_the_run_did_not_send_is_not_called_a_send(command, story):
     error = {"error": {"message": "not known"}}
     story().tell(
-        *of("create-hsm", (R.STEP_BEGUN, {"attempt": 1}), (R.PROBE_IN_PROGRESS, OPERATION)),
-        *of("create-hsm", (R.OPERATION_LOST, {"why": "gone"}), (R.OUTCOME_UNKNOWN, error)),
+        *step_records(
+            "create-hsm", (R.STEP_BEGUN, {"attempt": 1}), (R.PROBE_IN_PROGRESS, OPERATION)
+        ),
+        *step_records(
+            "create-hsm", (R.OPERATION_LOST, {"why": "gone"}), (R.OUTCOME_UNKNOWN, error)
+        ),
     )
     ended = command(*RESOLVE, "--absent")
     assert "create-hsm was not sent by this run, which found it under way" in ended.out
@@ -157,22 +167,22 @@ def test_a_cancel_of_a_run_that_did_nothing_says_so_without_its_plan_too(command
 
 def test_a_refused_request_leaves_nothing(command, story):
     error = {"error": {"message": "409"}}
-    story().tell(*sent(), *of("create-hsm", (R.ANSWER_REFUSED, error)))
+    story().tell(*sent(), *step_records("create-hsm", (R.ANSWER_REFUSED, error)))
     assert "Nothing stays in Azure" in command("cancel", RUN, "--reason", "over").out
 
 
 def test_a_request_that_was_refused_at_once_twice_leaves_nothing(command, story):
     error = {"error": {"message": "409"}}
-    told = story().tell(*sent(), *of("create-hsm", (R.ANSWER_REFUSED, error)))
+    told = story().tell(*sent(), *step_records("create-hsm", (R.ANSWER_REFUSED, error)))
     told.tell((R.RUN_OPENED, {"owner": "x"}), *sent())
-    told.tell(*of("create-hsm", (R.ANSWER_REFUSED, error)))
+    told.tell(*step_records("create-hsm", (R.ANSWER_REFUSED, error)))
     assert "Nothing stays in Azure" in command("cancel", RUN, "--reason", "over").out
 
 
 def test_an_attempt_before_one_that_was_refused_may_have_been_done(command, story):
-    told = story().tell(*done()[:-1], *of("create-hsm", (R.STEP_FAILED, {"error": {}})))
+    told = story().tell(*done()[:-1], *step_records("create-hsm", (R.STEP_FAILED, {"error": {}})))
     told.tell((R.RUN_OPENED, {"owner": "x"}), *sent())
-    told.tell(*of("create-hsm", (R.ANSWER_REFUSED, {"error": {"message": "409"}})))
+    told.tell(*step_records("create-hsm", (R.ANSWER_REFUSED, {"error": {"message": "409"}})))
     ended = command("cancel", RUN, "--reason", "over", "-o", "json").document
     assert [each["effect"] for each in ended["left"]] == ["may have had"]
 
@@ -242,7 +252,7 @@ def test_a_skip_names_what_goes_on_without_the_step(command, story):
 def test_marking_a_skipped_step_as_done_says_what_is_left_to_do(command, story, tmp_path):
     (tmp_path / "proof").write_text("proof")
     skipped = {"reason": "by hand", "by": "operator:ada"}
-    told = story().tell(*of("create-hsm", (R.STEP_SKIPPED, skipped)))
+    told = story().tell(*step_records("create-hsm", (R.STEP_SKIPPED, skipped)))
     ended = command("mark-done", RUN, "create-hsm", "--evidence", tmp_path / "proof")
     assert (ended.code, "nothing was sent" in ended.err) == (3, True)
     assert f"Next: drengine status {RUN}   # what was skipped stays so" in ended.err
@@ -253,17 +263,19 @@ def test_marking_a_skipped_step_as_done_says_what_is_left_to_do(command, story, 
 
 def test_a_failure_behind_a_skipped_step_says_what_was_skipped(command, story):
     skipped = {"reason": "by hand", "by": "operator:ada"}
-    story().tell(*of("create-hsm", (R.STEP_SKIPPED, skipped)), *failed("restore"))
+    story().tell(*step_records("create-hsm", (R.STEP_SKIPPED, skipped)), *failed("restore"))
     assert "→ skipped before it: create-hsm" in command("status").out
 
 
 def test_a_failure_names_no_step_that_the_runbook_itself_leaves_out(command, story):
-    story().tell(*of("create-hsm", (R.STEP_SKIPPED, {"reason": "not needed"})), *failed("restore"))
+    story().tell(
+        *step_records("create-hsm", (R.STEP_SKIPPED, {"reason": "not needed"})), *failed("restore")
+    )
     assert "skipped before it" not in command("status").out
 
 
 CHILD = (
-    *of(
+    *step_records(
         "late",
         (R.STEP_BEGUN, {"attempt": 1}),
         (R.PROBE_ABSENT,),

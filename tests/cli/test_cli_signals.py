@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from campaigns.simulation.scene import restore_blob
-from support.gated_run import NOW, Person, Place
+from support.gated_run import NOW, GatedRun, Person
 
 from drengine.actions.registry import CATALOGUE
 from drengine.common.canonical_json import sha256_hex
@@ -67,8 +67,8 @@ class Chain:
 
 
 @pytest.fixture
-def place() -> Place:
-    place = Place(Person("ada"))
+def place() -> GatedRun:
+    place = GatedRun(Person("ada"))
     part = PlanPart("small", RUNBOOK, sha256_hex(RUNBOOK.encode()), {"target_hsm": "contoso"})
     plan = replace(place.world.plan, root=part)
     fits = SimpleNamespace(findings=(), facts={})
@@ -79,7 +79,7 @@ def place() -> Place:
     return place
 
 
-def signals_of(place: Place) -> list[Signal]:
+def signals_of(place: GatedRun) -> list[Signal]:
     """Return one signal of each kind, with a file that fits."""
     file = place.store.put_object(restore_blob(EXCHANGE))
     on_blob = {"step": "blob", "kind": "paper", "sha256": file}
@@ -97,7 +97,7 @@ def signals_of(place: Place) -> list[Signal]:
 
 
 def state_of(
-    place: Place, run: RunStatus, step: StepStatus, look: StepStatus, approvers: tuple[str, ...]
+    place: GatedRun, run: RunStatus, step: StepStatus, look: StepStatus, approvers: tuple[str, ...]
 ) -> RunState:
     gate = GateState(7, "d" * 64, {}, approvers)
     steps = {

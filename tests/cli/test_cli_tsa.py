@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+from support import recovery_stories
+from support.forged_bundles import Signers
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 from support.stamp_authority import Authority, authority, serve
 
@@ -20,15 +21,6 @@ from drengine.evidence.bundle.timestamps import stamp_bundle
 __all__ = ["authority", "serve"]  # fixtures
 
 pytestmark = pytest.mark.tools("openssl")
-
-HERE = Path(__file__).parents[1] / "unit/evidence"
-
-
-def load(name):
-    spec = importlib.util.spec_from_file_location(f"tsa_{name}", HERE / f"{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
 
 
 @pytest.fixture
@@ -41,11 +33,9 @@ def root(authority, tmp_path):
 @pytest.fixture
 def sealed(tmp_path):
     """A sealed bundle and the folder that trusts its people, without a root for stamps."""
-    stories = load("conftest")
-    story, tales, forging = (stories.load(name) for name in ("story", "tales", "forging"))
-    cast = forging.Cast(tmp_path / "trust")
+    cast = Signers(tmp_path / "trust")
     store = MemoryStore()
-    told = tales.recover(story.Story(store, story.make_plan(), cast=cast))
+    told = recovery_stories.recover(Story(store, make_plan(), cast=cast))
     return seal(store, SealRequest(told.run, tmp_path / "bundle", cast.sealer))
 
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
-import sys
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import domain_writer
 
 from drengine.ceremony.crypto.jwe import SoftwareKey, open_direct, open_with
 from drengine.ceremony.crypto.recover import make_restore_blob, open_domain, open_share
@@ -24,17 +22,6 @@ CEK = bytes(range(64))
 UNHURRIED = settings(deadline=None, max_examples=60)
 
 
-def load_writer():
-    name = "ceremony_domain_writer"
-    if name not in sys.modules:
-        place = Path(__file__).parents[1] / "unit" / "ceremony" / "domain_writer.py"
-        spec = importlib.util.spec_from_file_location(name, place)
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[name])
-    return sys.modules[name]
-
-
-writer = load_writer()
 field_element = st.integers(0, PRIME - 1)
 
 
@@ -54,7 +41,7 @@ def dealt(draw, surplus=0):
     numbers = draw(st.permutations(range(1, total + 1)))
     taken = draw(st.integers(required + surplus, total))
     shares = [
-        ShamirShare.from_bytes(writer.share_words(rows, x), f"custodian {x}")
+        ShamirShare.from_bytes(domain_writer.share_words(rows, x), f"custodian {x}")
         for x in numbers[:taken]
     ]
     return bytes(row[0] for row in rows), required, shares
@@ -73,7 +60,9 @@ def test_a_share_whose_values_are_all_256_is_read_and_combined(secret, number, d
     slope = [(256 - byte) * pow(number, -1, PRIME) % PRIME for byte in secret]
     rows = [[byte, first] for byte, first in zip(secret, slope, strict=True)]
     other = data.draw(st.integers(1, 10).filter(lambda x: x != number))
-    shares = [ShamirShare.from_bytes(writer.share_words(rows, x), "x") for x in (number, other)]
+    shares = [
+        ShamirShare.from_bytes(domain_writer.share_words(rows, x), "x") for x in (number, other)
+    ]
     assert set(shares[0].values) == {256}
     assert recover(shares, 2, lambda _: True).secret == secret
 
@@ -105,14 +94,14 @@ def altered(text, data):
     """The JWE with one byte of one decoded segment changed; never the empty one."""
     segments = [n for n, segment in enumerate(text.split(".")) if segment]
     segment = data.draw(st.sampled_from(segments))
-    byte = data.draw(st.integers(0, len(writer.unb64(text.split(".")[segment])) - 1))
-    return writer.flip(text, segment, byte, data.draw(st.integers(1, 255)))
+    byte = data.draw(st.integers(0, len(domain_writer.unb64(text.split(".")[segment])) - 1))
+    return domain_writer.flip(text, segment, byte, data.draw(st.integers(1, 255)))
 
 
 @given(st.binary(max_size=100), st.data())
 @settings(deadline=None, max_examples=300)
 def test_an_altered_byte_of_a_direct_jwe_never_opens(plaintext, data):
-    sealed = writer.seal_direct(plaintext, CEK, "tag")
+    sealed = domain_writer.seal_direct(plaintext, CEK, "tag")
     assert open_direct(parse_jwe(sealed, KeyAgreement.DIRECT, kid="tag"), CEK) == plaintext
     with pytest.raises(CeremonyError):
         open_direct(parse_jwe(altered(sealed, data), KeyAgreement.DIRECT), CEK)
@@ -121,8 +110,8 @@ def test_an_altered_byte_of_a_direct_jwe_never_opens(plaintext, data):
 @given(st.binary(max_size=100), st.data())
 @UNHURRIED
 def test_an_altered_byte_of_a_share_never_opens(plaintext, data):
-    key = writer.person(1).key
-    sealed = writer.seal_rsa(plaintext, key.public_key())
+    key = domain_writer.person(1).key
+    sealed = domain_writer.seal_rsa(plaintext, key.public_key())
     with pytest.raises(CeremonyError):
         open_with(parse_jwe(altered(sealed, data), KeyAgreement.RSA), SoftwareKey(key))
 
@@ -130,10 +119,10 @@ def test_an_altered_byte_of_a_share_never_opens(plaintext, data):
 @given(st.binary(max_size=64), st.integers(0, 4), st.integers(1, 8), st.data())
 @UNHURRIED
 def test_a_cut_or_grown_segment_never_opens(plaintext, segment, count, data):
-    segments = writer.seal_direct(plaintext, CEK, "tag").split(".")
-    raw = writer.unb64(segments[segment])
+    segments = domain_writer.seal_direct(plaintext, CEK, "tag").split(".")
+    raw = domain_writer.unb64(segments[segment])
     cut = raw[:-count] if data.draw(st.booleans()) and raw else raw + bytes(count)
-    segments[segment] = writer.b64(cut)
+    segments[segment] = domain_writer.b64(cut)
     with pytest.raises(CeremonyError):
         open_direct(parse_jwe(".".join(segments), KeyAgreement.DIRECT), CEK)
 
@@ -144,25 +133,25 @@ def test_a_cut_or_grown_segment_never_opens(plaintext, segment, count, data):
 def test_any_quorum_of_any_domain_gives_a_blob_that_holds_the_same_parts(data):
     total = data.draw(st.integers(3, 10))
     required = data.draw(st.integers(2, total))
-    people = [writer.person(number) for number in range(1, total + 1)]
-    parts = {tag: data.draw(st.binary(max_size=200)) for tag in writer.PARTS}
+    people = [domain_writer.person(number) for number in range(1, total + 1)]
+    parts = {tag: data.draw(st.binary(max_size=200)) for tag in domain_writer.PARTS}
     parts.update(
         data.draw(
             st.dictionaries(st.from_regex(r"\A[a-z_]{1,20}\Z"), st.binary(max_size=40), max_size=2)
         )
     )
-    domain = writer.write_domain(people, required, parts, data.draw(polynomials(required)))
+    domain = domain_writer.write_domain(people, required, parts, data.draw(polynomials(required)))
     parsed = parse_security_domain(domain.data)
     chosen = data.draw(st.permutations(people))[: data.draw(st.integers(required, total))]
     shares = [open_share(parsed, one.certificate, SoftwareKey(one.key)) for one in chosen]
-    exchange = writer.person(99)
+    exchange = domain_writer.person(99)
     blob = make_restore_blob(open_domain(parsed, shares), exchange.certificate, os.urandom)
-    assert writer.open_blob(blob, exchange) == parts
+    assert domain_writer.open_blob(blob, exchange) == parts
     assert inspect_restore_blob(blob).tags == tuple(parts)
 
 
-PEOPLE = [writer.person(number) for number in (1, 2, 3)]
-FROZEN = writer.write_domain(PEOPLE, 2, {tag: tag.encode() for tag in writer.PARTS})
+PEOPLE = [domain_writer.person(number) for number in (1, 2, 3)]
+FROZEN = domain_writer.write_domain(PEOPLE, 2, {tag: tag.encode() for tag in domain_writer.PARTS})
 
 
 @given(st.integers(0, len(FROZEN.data) - 1), st.integers(1, 255))

@@ -81,7 +81,7 @@ class Person:
         self.name = name
 
 
-class Place:
+class GatedRun:
     """A run at its gate, and everything to decide on it."""
 
     def __init__(

@@ -12,7 +12,7 @@ from drengine.engine.journal.sqlite import SqliteStore
 IMPORTED_MS = 1_795_345_200_000
 
 
-def bring(store: SqliteStore, path: Path) -> RunId:
+def import_export(store: SqliteStore, path: Path) -> RunId:
     """Import a run whose host is said to be dead."""
     return export.import_run(
         store,

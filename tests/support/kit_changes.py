@@ -14,7 +14,7 @@ from drengine.kit.options import KitOptions
 from support.kits import signer, with_person
 
 
-class Heard(Reporter):
+class RecordingReporter(Reporter):
     def __init__(self):
         self.text = ""
 
@@ -74,5 +74,5 @@ def check_out(site):
 @contextmanager
 def opened(site, name, use=KitUse.READ, **options):
     options = KitOptions(**{"address": site.address, **options})
-    with open_kit(site.home(name), options, SignIn(), use, Heard()) as kit:
+    with open_kit(site.home(name), options, SignIn(), use, RecordingReporter()) as kit:
         yield kit

@@ -5,12 +5,12 @@ from __future__ import annotations
 from drengine.engine.state.records import RecordType as R
 
 
-def of(step, *records):
+def step_records(step, *records):
     return [(kind, {"step": step, **(body[0] if body else {})}) for kind, *body in records]
 
 
 def sent(step="create-hsm"):
-    return of(
+    return step_records(
         step,
         (R.STEP_BEGUN, {"attempt": 1}),
         (R.PROBE_ABSENT,),
@@ -23,5 +23,7 @@ def unknown(step="create-hsm"):
     error = {"message": "not known"}
     return [
         *sent(step),
-        *of(step, (R.ANSWER_LOST, {"why": "reset"}), (R.OUTCOME_UNKNOWN, {"error": error})),
+        *step_records(
+            step, (R.ANSWER_LOST, {"why": "reset"}), (R.OUTCOME_UNKNOWN, {"error": error})
+        ),
     ]

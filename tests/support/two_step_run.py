@@ -52,7 +52,7 @@ steps:
     irreversible: true
     retry: {attempts: 1}
 """
-FAN = """
+FAN_OUT_RUNBOOK = """
 apiVersion: drengine/v1
 kind: Runbook
 name: fan
@@ -65,7 +65,7 @@ steps:
     runbook: one
     with: {name: "${thing.name}"}
 """
-ONE = """
+CHILD_RUNBOOK = """
 apiVersion: drengine/v1
 kind: Runbook
 name: one
@@ -168,7 +168,7 @@ class Change(Action):
 
 
 @dataclass
-class Small:
+class TwoStepRun:
     """A world with one thing to change, and the run in it."""
 
     change: Change = field(default_factory=lambda: Change(SPEC))
@@ -279,7 +279,9 @@ def no_exchanges():
     yield []
 
 
-def told(small: Small, kind: str, actor: str = "operator:x", **body: Any) -> DriverOutcome:
+def send_signal(
+    small: TwoStepRun, kind: str, actor: str = "operator:x", **body: Any
+) -> DriverOutcome:
     """Leave a message and let the run read it."""
     name = f"{kind}-{len(small.kinds())}"
     small.store.put_signal(Signal(name, RUN, kind, actor, {"step": "change", **body}, 0))

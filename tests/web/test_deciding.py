@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 import pytest
-from support.gated_run import Place
+from support.gated_run import GatedRun
 from support.markup import unwrapped
 from support.soft_passkey import SoftPasskey
 from web.approver import Approver
@@ -82,7 +82,7 @@ def new_place(home, tmp_path, served):
         register = read_trust(trust).register
         more = {"run_class": RunClass.DRILL, "store": SqliteStore(home), **more}
         more["now"] = time.time_ns() // 1_000_000
-        place = Place(register=register, **more)
+        place = GatedRun(register=register, **more)
         place.store.put_document(place.chain.run, "approvers", register.to_json())
         return place
 

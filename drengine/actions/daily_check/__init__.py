@@ -1,1 +1,1 @@
-"""Check readiness, rehearse on a copy, practise on a small HSM, and clean up afterwards."""
+"""Perform the steps of the daily check: backup, inventory and findings. Start at `readiness`."""

@@ -10,11 +10,11 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import PRIMARY
 from drengine.azure.ports import Cloud
-from drengine.azure.single_try import asking_once
 from drengine.common.addresses import NamedHsm, hsm_name
 from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
+from drengine.common.single_try import asking_once
 from drengine.estate.recovery.written_off import is_instance
 
 ASK_SECONDS: Final = 10.0

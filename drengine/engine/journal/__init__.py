@@ -1,5 +1,4 @@
 """Store the journals of runs: chains of hashed records that are only ever appended to.
 
-`engine/journal/sqlite` and `engine/journal/postgres` are the two stores; `engine/journal/store` has
-what they share.
+`sqlite` and `postgres` are the two stores; `store` has what they share.
 """

@@ -1,6 +1,9 @@
 """Find the traits and commands of errors, findings and stops that have only sentences.
 
 `engine/state/read_traits.py` calls this for what was recorded without `TRAITS`.
+
+The patterns here must keep matching those releases' words. They are never applied to what this
+version records: code that needs a new fact records it as data.
 """
 
 from __future__ import annotations

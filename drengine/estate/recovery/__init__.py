@@ -1,5 +1,5 @@
-"""Convert what earlier releases recorded only as sentences, when it is read.
+"""Describe what a recovery is for, how it ended, and what it leaves to people and later runs.
 
-The patterns in this package must keep matching those releases' words. They are never applied to
-what this version records: code that needs a new fact records it as data.
+`outcome` has the count and the headline that people see. `read_tasks` reads the manual tasks of a
+run, whichever release wrote them.
 """

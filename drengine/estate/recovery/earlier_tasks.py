@@ -2,6 +2,9 @@
 
 The id of such a task is its sentence. Those releases derived the ids that people see and sign from
 it, so these stay the same.
+
+The patterns here must keep matching those releases' words. They are never applied to what this
+version records: code that needs a new fact records it as data.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Take inventories, check readiness, and write, seal and archive evidence."""
+"""Verify, review, compare, countersign and archive evidence, for the commands that do so."""

@@ -1,1 +1,1 @@
-"""List, show and validate runbooks, without Azure."""
+"""Find, list, show and validate runbooks, without Azure. `library` loads one by name or path."""

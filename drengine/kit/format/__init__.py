@@ -1,7 +1,5 @@
-"""Open the kit, and maintain its configuration and people.
+"""Define the formats of `drengine.yaml` and the kit, and decide which files in a kit are valid.
 
-The kit is a blob container or shared folder with what a recovery needs: the configuration, people's
-public keys and roles, inventories, check results and journals. Owners sign its configuration and
-people as a chain of versions. A version's "words" are its fingerprint, in a form that people can
-read aloud. Each machine keeps a copy of what it has verified.
+The kit is untrusted transport: someone who can write to it may make it useless, and must gain
+nothing else. `chain` decides which version counts.
 """

@@ -1,1 +1,15 @@
-"""Carry a recovery through its runs, and list, report and seal incidents."""
+"""Carry a recovery through its runs, and list, report and seal incidents.
+
+`carry_out` is the loop of `drengine recover`. It works on a `session`, asks an `operator`, and does
+what `next_action` decides:
+
+    drive_runs    start, drive or cancel a run
+    resume        continue an open run
+    follow_up     protect the estate again
+    new_outage    notice that the recovered HSM has failed, too
+    switch_hsms   bring all consumers onto one HSM after a lost region has returned
+
+`index.open_index` lists the incidents of the state directory and the kit, and `summary` describes
+them with their manual tasks. The index's store is read-only, and includes the kit's signed copies.
+`report` writes an incident's folder, and `page` decides what its report says.
+"""

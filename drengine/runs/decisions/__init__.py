@@ -6,23 +6,20 @@ An approval is checked in three places:
 
 1. Before it is submitted: `approve.decide` calls `submit.why_ignored`. That runs the engine's own
    checks, so that a person learns at once that a decision would not count.
-2. By the engine, which has the last word: `driver.inbox.check_signature` checks the signature with
-   `engine.trust.check_approval.judge` (key, role, request, expiry). `engine.core.signals.judge`
-   checks that the gate still asks this request, and whether this person may answer it. Before each
-   request, `driver.check_gates` checks that the approved facts are unchanged.
-3. In a sealed bundle: `evidence.bundle.verify_approvals` calls `engine.trust.check_approval.judge` again.
+2. By the process that drives the run, which has the last word; see the docstring of `driver`.
+3. In a sealed bundle, by `evidence/bundle/verify_approvals`.
    `check_decisions` in `templates/verify.py` is the same check without drengine.
 
 Modules:
 
     question   what a gate asks, and how an approver is shown it
-    prose      a request in a few sentences
     waiting    what waits for a person in the kit, and their answer
     approve    approve, reject, withdraw, and the statement that an approver signs
     offline    request files and decision files: write, sign, read and verify them
     passkeys   decisions, deliveries and notes that are signed on a page
     signed     import a signed decision
-    standing   one approval for every refresh of a standby HSM
+    standing_approval
+               one approval for every refresh of a standby HSM
     request    write the files and scripts that people need for a step
     deliver    check and submit a file
     override   skip, mark-done, resolve

@@ -3,8 +3,8 @@
 drive            check a plan, sign in, create its run, and drive it until it stops
 create           create a run without driving it, as the fleet does
 options          `Start` and `Outputs`, the values that both take
-give_way         recoveries have priority over scheduled runs and follow-up runs
-holds            hold a fleet's open runs if its database went back in time
+priority         recoveries have priority over scheduled runs and follow-up runs
+fleet_holds      hold a fleet's open runs if its database went back in time
 copy_journals    copy the journals to another host while a run is driven
 with_kit         take approvers and notifications from the kit, and copy the journals there
 calls            build and sign a run's requests to people
@@ -12,4 +12,5 @@ relay            send those requests, and submit the responses
 kit_transfer     continue a run from the kit's copy, or update that copy
 taken_over       learn from the kit that another machine has continued a run
 transfer         export a run, hand it over, and import it on another host
+follower         show a run's records while it is driven
 """

@@ -11,20 +11,17 @@ between cases: the keys in memory, the two other contributions, the parsed certi
 
 from __future__ import annotations
 
-import importlib.util
 import os
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from support import domain_writer
 
 from campaigns.ceremony_damage.contributions import NOW, contribution
 from drengine.ceremony.crypto.jwe import SoftwareKey
@@ -40,27 +37,15 @@ from drengine.common.errors import DrError
 
 MASKS = (0x01, 0x20, 0x80)
 _TOOL = {"version": "0", "files_sha256": "0" * 64}
-_WRITER = Path(__file__).parents[2] / "unit" / "ceremony" / "domain_writer.py"
-
-
-def load_writer() -> ModuleType:
-    """Return the tests' own writer of domains, which shares no line with drengine."""
-    name = "ceremony_domain_writer"
-    if name not in sys.modules:
-        spec = importlib.util.spec_from_file_location(name, _WRITER)
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[name])
-    return sys.modules[name]
 
 
 class Scene:
     """A 2-of-3 ceremony in one process, with two signed contributions."""
 
     def __init__(self) -> None:
-        self.writer = load_writer()
-        self.people = [self.writer.person(number) for number in (1, 2, 3)]
-        self.exchange = self.writer.person(99)
-        self.domain = self.writer.write_domain(self.people, 2)
+        self.people = [domain_writer.person(number) for number in (1, 2, 3)]
+        self.exchange = domain_writer.person(99)
+        self.domain = domain_writer.write_domain(self.people, 2)
         self.one_time_key = rsa.generate_private_key(65537, 3072)
         self.request = make_request(
             Occasion(
@@ -122,7 +107,7 @@ class Scene:
 
     def is_right(self, blob: bytes) -> bool:
         """Whether the new HSM would find the domain's own parts in a blob."""
-        found: dict[str, bytes] = self.writer.open_blob(blob, self.exchange)
+        found: dict[str, bytes] = domain_writer.open_blob(blob, self.exchange)
         return found == self.domain.parts
 
 

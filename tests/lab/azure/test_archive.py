@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import importlib.util
 import json
 import shutil
 import uuid
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from azure.core.credentials import AccessToken
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient
+from support.forged_bundles import Signers
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.azure.archive import BlobArchive, Retention
@@ -27,36 +26,19 @@ from drengine.lab import commands
 
 pytestmark = pytest.mark.slow
 
-STORIES = Path(__file__).parents[2] / "unit/evidence/conftest.py"
-
 
 @pytest.fixture(scope="session")
-def stories():
-    """What tells stories to a journal and signs them: the evidence tests' own."""
-    spec = importlib.util.spec_from_file_location("evidence_stories", STORIES)
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return SimpleNamespace(
-        **{
-            **vars(module.load("story")),
-            **vars(module.load("tales")),
-            **vars(module.load("forging")),
-        }
-    )
-
-
-@pytest.fixture(scope="session")
-def cast(stories, tmp_path_factory):
-    return stories.Cast(tmp_path_factory.mktemp("cast") / "trust")
+def cast(tmp_path_factory):
+    return Signers(tmp_path_factory.mktemp("cast") / "trust")
 
 
 @pytest.fixture
-def bundle(stories, cast, tmp_path):
+def bundle(cast, tmp_path):
     """Seal a short run into a folder of that name."""
 
     def make(name, reason="enough"):
         store = MemoryStore()
-        story = stories.Story(store, stories.make_plan(), cast=cast)
+        story = Story(store, make_plan(), cast=cast)
         story.create().gate("approve-create")
         story.say(R.RUN_CANCELLED, actor="operator:dana", reason=reason)
         out = tmp_path / name
@@ -202,7 +184,7 @@ def test_what_is_not_as_it_was_sealed_is_not_sent(archive, lab, bundle):
 
 
 def test_a_bundle_without_its_own_valid_seal_is_not_locked_away(
-    archive, lab, bundle, cast, stories, tmp_path
+    archive, lab, bundle, cast, tmp_path
 ):
     before, other = len(uploads(lab)), bundle("other", "another reason")
     for name, harm in (
@@ -218,7 +200,7 @@ def test_a_bundle_without_its_own_valid_seal_is_not_locked_away(
             assert (code, "does not verify" in err) == (9, True), err
     whole = bundle("strange")
     code, _, err = archive(
-        whole, "--retain", "1d", "--trust", str(stories.Cast(tmp_path / "strangers").trust)
+        whole, "--retain", "1d", "--trust", str(Signers(tmp_path / "strangers").trust)
     )
     assert (code, "does not verify" in err) == (9, True), err
     assert len(uploads(lab)) == before

@@ -9,17 +9,16 @@ from __future__ import annotations
 
 import base64
 import functools
-import importlib.util
 import json
 import os
 import random
 import secrets
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 import pytest
+from support import domain_writer
 
 from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
@@ -51,17 +50,6 @@ def az_python():
         if (place / "bin" / "az").exists():
             return place / "bin" / "python"
     pytest.skip(f"azure-cli is not installed: no bin/az in {' or '.join(map(str, places))}")
-
-
-@pytest.fixture(scope="module")
-def writer():
-    name = "ceremony_domain_writer"
-    if name not in sys.modules:
-        place = ROOT / "tests" / "unit" / "ceremony" / "domain_writer.py"
-        spec = importlib.util.spec_from_file_location(name, place)
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[name])
-    return sys.modules[name]
 
 
 @pytest.fixture(scope="module")
@@ -134,7 +122,7 @@ def ours_by_contributions(domain, exchange, paths, one_time_key):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_200_random_domains_give_the_same_contents_as_azure_cli(
-    tmp_path, writer, oracle, one_time_key, monkeypatch
+    tmp_path, oracle, one_time_key, monkeypatch
 ):
     # The check of an RSA key takes most of the time; the same ten keys come again and again.
     cached = functools.cache(private_key_formats.load_pem_private_key)
@@ -142,8 +130,8 @@ def test_200_random_domains_give_the_same_contents_as_azure_cli(
     seed = secrets.randbits(32)
     print(f"seed {seed}")
     draw = random.Random(seed)
-    people = [writer.person(number) for number in range(1, 11)]
-    exchange = writer.person(99)
+    people = [domain_writer.person(number) for number in range(1, 11)]
+    exchange = domain_writer.person(99)
     paths = key_files(tmp_path, people)
     (tmp_path / "exchange.cer").write_bytes(exchange.certificate_pem)
     hardening = Hardening(
@@ -153,8 +141,8 @@ def test_200_random_domains_give_the_same_contents_as_azure_cli(
     for _ in range(DOMAINS):
         chosen = draw.sample(range(10), draw.randint(3, 10))
         required = draw.randint(2, len(chosen))
-        parts = {tag: draw.randbytes(draw.randint(0, 3000)) for tag in writer.PARTS}
-        domain = writer.write_domain([people[at] for at in chosen], required, parts)
+        parts = {tag: draw.randbytes(draw.randint(0, 3000)) for tag in domain_writer.PARTS}
+        domain = domain_writer.write_domain([people[at] for at in chosen], required, parts)
         sd_file = tmp_path / "sd.json"
         sd_file.write_bytes(domain.data)
         quorum = [paths[at] for at in draw.sample(chosen, required)]
@@ -165,7 +153,7 @@ def test_200_random_domains_give_the_same_contents_as_azure_cli(
         one_machine = base64.b64decode(combine_on_one_machine(request, hardening)["blob"])
         apart = ours_by_contributions(domain, exchange, quorum, one_time_key)
         opened = [
-            writer.open_blob(blob, exchange)
+            domain_writer.open_blob(blob, exchange)
             for blob in (theirs["blob"].encode(), one_machine, apart)
         ]
         differences += opened != [parts, parts, parts]

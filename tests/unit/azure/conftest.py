@@ -308,7 +308,7 @@ class Tokens:
 
 
 @dataclass
-class Naps:
+class RecordedSleeps:
     """A sleep that takes no time and remembers what was asked of it."""
 
     seconds: list[float] = field(default_factory=list)
@@ -341,7 +341,7 @@ def _forget_challenges() -> None:
 
 
 @pytest.fixture
-def stranger(tmp_path: Path) -> Authority:
+def untrusted_authority(tmp_path: Path) -> Authority:
     """Another authority, which signed nothing of the server's."""
     return Authority(tmp_path)
 
@@ -352,12 +352,14 @@ def tokens() -> Tokens:
 
 
 @pytest.fixture
-def naps() -> Naps:
-    return Naps()
+def sleeps() -> RecordedSleeps:
+    return RecordedSleeps()
 
 
 @pytest.fixture
-def new_session(azure: ScriptedAzure, tokens: Tokens, naps: Naps) -> Callable[..., AzureSession]:
+def new_session(
+    azure: ScriptedAzure, tokens: Tokens, sleeps: RecordedSleeps
+) -> Callable[..., AzureSession]:
     def make(
         *, lab: bool = True, total_seconds: float = 20, trust: Path = azure.authority.file
     ) -> AzureSession:
@@ -370,7 +372,7 @@ def new_session(azure: ScriptedAzure, tokens: Tokens, naps: Naps) -> Callable[..
             lab,
             CachedCredential(tokens.fetch),
             SharedTransport(endpoints, lab=lab, environ=environ, total_seconds=total_seconds),
-            ReadRetryPolicy(sleep=naps.sleep),
+            ReadRetryPolicy(sleep=sleeps.sleep),
         )
 
     return make

@@ -23,7 +23,7 @@ VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUN
 
 
 @pytest.fixture
-def places(authority, stranger, tmp_path, monkeypatch, azure, tools):
+def places(authority, untrusted_authority, tmp_path, monkeypatch, azure, tools):
     tools("openssl")
     monkeypatch.setenv("HTTPS_PROXY", azure.proxy)
     for name in VARIABLES:
@@ -32,7 +32,12 @@ def places(authority, stranger, tmp_path, monkeypatch, azure, tools):
     folder.mkdir()
     (folder / "company.pem").write_bytes(authority.file.read_bytes())
     subprocess.run(["openssl", "rehash", folder], check=True)
-    return {"file": authority.file, "folder": folder, "other": stranger.file, "gone": "/no/such"}
+    return {
+        "file": authority.file,
+        "folder": folder,
+        "other": untrusted_authority.file,
+        "gone": "/no/such",
+    }
 
 
 def sign_in_request():

@@ -122,13 +122,13 @@ async def test_an_answer_that_is_no_object_says_nothing(operation, body, azure, 
 
 @pytest.mark.parametrize("operation", [JOB, UPLOAD, LOCATION, ASYNC])
 async def test_a_throttled_poll_leaves_the_wait_to_its_caller(
-    operation, azure, cloud, naps, new_reply
+    operation, azure, cloud, sleeps, new_reply
 ):
     azure.answer(new_reply(429, {"retry-after": "1"}))
     with pytest.raises(AzureError) as caught:
         await cloud.operations.poll(operation)
     assert (caught.value.transient, caught.value.retry_after_seconds) == (True, 1)
-    assert naps.seconds == []
+    assert sleeps.seconds == []
 
 
 @pytest.mark.parametrize("operation", [JOB, UPLOAD, LOCATION, ASYNC])

@@ -28,13 +28,13 @@ async def read(cloud):
 
 
 @pytest.mark.parametrize("status", TRANSIENT)
-async def test_a_transient_fault_is_asked_again(status, azure, cloud, naps, new_reply):
+async def test_a_transient_fault_is_asked_again(status, azure, cloud, sleeps, new_reply):
     azure.answer(new_reply(status), new_reply(status), new_reply(200, body=RESOURCE))
 
     assert (await read(cloud)).name == "lab--hsm"
 
     assert len(azure.authorised()) == 3
-    assert len(naps.seconds) == 2
+    assert len(sleeps.seconds) == 2
 
 
 @pytest.mark.parametrize("status", [status for status in TRANSIENT if status != 429])
@@ -50,7 +50,7 @@ async def test_patience_ends_after_three_tries(status, azure, cloud, new_reply):
 
 
 async def test_an_inventory_waits_for_a_network_that_was_there_before(
-    azure, new_session, naps, new_reply
+    azure, new_session, sleeps, new_reply
 ):
     session = new_session()
     session = replace(session, patience=replace(session.patience, outage_seconds=120))
@@ -59,14 +59,14 @@ async def test_an_inventory_waits_for_a_network_that_was_there_before(
         azure.answer(gone)
         with pytest.raises(AzureError):
             await read(cloud)
-        assert sum(naps.seconds) < 5
+        assert sum(sleeps.seconds) < 5
         azure.answer(there, *[gone] * 10, there)
         await read(cloud)
         assert (await read(cloud)).name == "lab--hsm"
 
 
 async def test_a_plan_waits_for_resource_manager_and_not_for_an_hsm_that_may_be_lost(
-    azure, new_session, naps, new_reply
+    azure, new_session, sleeps, new_reply
 ):
     session = new_session()
     session = replace(session, patience=replace(session.patience, manager_outage_seconds=120))
@@ -75,27 +75,27 @@ async def test_a_plan_waits_for_resource_manager_and_not_for_an_hsm_that_may_be_
         azure.answer(there, *[gone] * 10, there)
         await read(cloud)
         assert (await read(cloud)).name == "lab--hsm"
-        naps.seconds.clear()
+        sleeps.seconds.clear()
         azure.answer(gone)
         with pytest.raises(AzureError):
             await cloud.hsm(HSM).key_names()
-        assert 0 < sum(naps.seconds) < 5
+        assert 0 < sum(sleeps.seconds) < 5
 
 
 async def test_a_read_among_too_many_waits_for_its_turn_and_not_for_ever(
-    azure, cloud, naps, new_reply
+    azure, cloud, sleeps, new_reply
 ):
     """Each of hundreds of instances is read, and the service answers so many a second."""
     throttled = new_reply(429, {"retry-after": "1"})
     azure.answer(*[throttled] * 12, new_reply(200, body=RESOURCE))
     assert (await read(cloud)).name == "lab--hsm"
-    assert len(naps.seconds) == 12
+    assert len(sleeps.seconds) == 12
 
-    naps.seconds.clear()
+    sleeps.seconds.clear()
     azure.answer(throttled)
     with pytest.raises(Throttled):
         await read(cloud)
-    assert 180 <= sum(naps.seconds) < 180 + 12.5
+    assert 180 <= sum(sleeps.seconds) < 180 + 12.5
 
 
 async def test_a_connection_that_closes_is_tried_again_by_us_and_by_nobody_else(
@@ -127,25 +127,25 @@ async def test_the_data_planes_clients_do_not_try_again_by_themselves(
     [("1", 1, 1.25), ("30", 30, 37.5), ("-5", 0.5, 0.625), ("soon", 0.5, 0.625)],
 )
 async def test_a_wait_that_is_asked_for_is_honoured(
-    asked, low, high, azure, cloud, naps, new_reply
+    asked, low, high, azure, cloud, sleeps, new_reply
 ):
     azure.answer(new_reply(503, {"retry-after": asked}), new_reply(200, body=RESOURCE))
 
     await read(cloud)
 
-    assert low <= naps.seconds[0] <= high
+    assert low <= sleeps.seconds[0] <= high
 
 
 @pytest.mark.parametrize(("asked", "told"), [("31", 31), ("900", 600), ("1e9", 600)])
 async def test_a_long_wait_is_not_sat_out_and_not_cut_short(
-    asked, told, azure, cloud, naps, new_reply
+    asked, told, azure, cloud, sleeps, new_reply
 ):
     azure.answer(new_reply(503, {"retry-after": asked}), new_reply(200, body=RESOURCE))
 
     with pytest.raises(AzureError) as caught:
         await read(cloud)
 
-    assert (len(azure.authorised()), naps.seconds) == (1, [])
+    assert (len(azure.authorised()), sleeps.seconds) == (1, [])
     assert caught.value.retry_after_seconds == told
 
 
@@ -264,15 +264,15 @@ async def test_only_its_own_code_says_that_a_group_is_absent(azure, cloud, new_r
 
 
 async def test_a_certificate_of_another_authority_is_not_trusted_and_not_tried_again(
-    azure, new_session, naps, stranger
+    azure, new_session, sleeps, untrusted_authority
 ):
-    async with AzureCloud(new_session(trust=stranger.file)) as cloud:
+    async with AzureCloud(new_session(trust=untrusted_authority.file)) as cloud:
         with pytest.raises(AzureError) as caught:
             await read(cloud)
 
     assert not caught.value.transient
     assert "SSL_CERT_FILE" in caught.value.hint
-    assert (azure.arrivals, naps.seconds) == ([], [])
+    assert (azure.arrivals, sleeps.seconds) == ([], [])
 
 
 async def test_using_a_key_is_a_read_although_it_is_a_post(azure, cloud, new_reply):

@@ -2,43 +2,24 @@
 
 from __future__ import annotations
 
-import importlib.util
-import sys
-from pathlib import Path
-
 import pytest
-
-HERE = Path(__file__).parent
-
-
-def load_writer():
-    name = "ceremony_domain_writer"
-    if name not in sys.modules:
-        spec = importlib.util.spec_from_file_location(name, HERE / "domain_writer.py")
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[name])
-    return sys.modules[name]
+from support import domain_writer
 
 
 @pytest.fixture(scope="session")
-def writer():
-    return load_writer()
+def people():
+    return [domain_writer.person(number) for number in range(1, 5)]
 
 
 @pytest.fixture(scope="session")
-def people(writer):
-    return [writer.person(number) for number in range(1, 5)]
-
-
-@pytest.fixture(scope="session")
-def exchange(writer):
-    return writer.person(99)
+def exchange_key():
+    return domain_writer.person(99)
 
 
 @pytest.fixture
-def domain(writer, people):
+def domain(people):
     """A fresh 2-of-3 domain; tests may damage its document."""
-    return writer.write_domain(people[:3], 2)
+    return domain_writer.write_domain(people[:3], 2)
 
 
 @pytest.fixture
@@ -55,9 +36,9 @@ def key_folder(tmp_path, people):
 
 
 @pytest.fixture
-def ceremony_files(tmp_path, domain, exchange, key_folder):
+def ceremony_files(tmp_path, domain, exchange_key, key_folder):
     """Paths of everything that `combine` takes, on a disk."""
     (tmp_path / "sd.json").write_bytes(domain.data)
-    (tmp_path / "exchange.cer").write_bytes(exchange.certificate_pem)
+    (tmp_path / "exchange.cer").write_bytes(exchange_key.certificate_pem)
     assert key_folder.parent == tmp_path
     return tmp_path

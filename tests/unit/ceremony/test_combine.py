@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support import domain_writer
 
 from drengine.ceremony.session import combine as combine_module
 from drengine.ceremony.session.combine import KeySource, combine
@@ -43,13 +44,13 @@ def refused(kind, folder, *names, **options):
     return caught.value
 
 
-def test_a_quorum_gives_a_blob_that_the_new_hsm_opens(ceremony_files, domain, exchange, writer):
+def test_a_quorum_gives_a_blob_that_the_new_hsm_opens(ceremony_files, domain, exchange_key):
     report = run(ceremony_files, "1.key", "3.key")
     blob = ceremony_files / "blob.json"
-    assert writer.open_blob(blob.read_bytes(), exchange) == domain.parts
+    assert domain_writer.open_blob(blob.read_bytes(), exchange_key) == domain.parts
     assert stat.S_IMODE(blob.stat().st_mode) == 0o600
     assert report.blob_size_bytes == blob.stat().st_size
-    assert report.exchange_x5t_256 == exchange.x5t
+    assert report.exchange_x5t_256 == exchange_key.x5t
     assert report.exchange_subject == "CN=custodian 99"
     assert [used.x5t_256 for used in report.custodians] == [
         domain.people[0].x5t,
@@ -71,7 +72,7 @@ def test_the_report_is_json_and_says_nothing_secret(ceremony_files, domain):
 
 
 def test_encrypted_keys_and_a_missing_certificate_are_fine(
-    ceremony_files, people, domain, exchange, writer
+    ceremony_files, people, domain, exchange_key
 ):
     keys = ceremony_files / "keys"
     (keys / "1.key").write_bytes(people[0].key_pem(b"one"))
@@ -82,7 +83,7 @@ def test_encrypted_keys_and_a_missing_certificate_are_fine(
         (False, "trial"),
     ]
     blob = (ceremony_files / "blob.json").read_bytes()
-    assert writer.open_blob(blob, exchange) == domain.parts
+    assert domain_writer.open_blob(blob, exchange_key) == domain.parts
 
 
 def test_relative_paths_work(ceremony_files, monkeypatch):
@@ -142,19 +143,19 @@ def test_passphrases_are_refused_by_their_file(ceremony_files, people):
     assert "1.key: the passphrase is wrong" in error.message
 
 
-def test_a_tampered_domain_is_refused(ceremony_files, domain, writer):
+def test_a_tampered_domain_is_refused(ceremony_files, domain):
     entry = domain.document["EncData"]["data"][2]
-    entry["compact_jwe"] = writer.flip(entry["compact_jwe"], 2, 0, 1)
+    entry["compact_jwe"] = domain_writer.flip(entry["compact_jwe"], 2, 0, 1)
     (ceremony_files / "sd.json").write_bytes(domain.data)
     error = refused(DomainError, ceremony_files, "1.key", "2.key")
     assert "part 'partition_enclave_backup'" in error.message
 
 
-def test_a_wrong_share_is_named_with_its_key_file(ceremony_files, domain, writer):
-    other = writer.write_domain(domain.people, 2)
+def test_a_wrong_share_is_named_with_its_key_file(ceremony_files, domain):
+    other = domain_writer.write_domain(domain.people, 2)
     entry = domain.document["SharedKeys"]["enc_shares"][1]
-    words = writer.share_words(other.polynomials, 2)
-    entry["enc_key"] = writer.seal_rsa(words, domain.people[1].key.public_key())
+    words = domain_writer.share_words(other.polynomials, 2)
+    entry["enc_key"] = domain_writer.seal_rsa(words, domain.people[1].key.public_key())
     (ceremony_files / "sd.json").write_bytes(domain.data)
     error = refused(ShareError, ceremony_files, "1.key", "2.key", "3.key")
     assert domain.people[1].x5t in error.message

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from support import domain_writer
 
 from drengine.cli.ceremony import ceremony
 from drengine.common.errors import DomainError, QuorumError, UsageError
@@ -47,15 +48,15 @@ def through_descriptor(content):
     return ["--passphrase-fd", read_end]
 
 
-def test_combine_says_in_plain_words_what_happened(ceremony_files, domain, exchange, writer):
+def test_combine_says_in_plain_words_what_happened(ceremony_files, domain, exchange_key):
     result = run(*combine_words(ceremony_files, "1.key", "2.key"))
     assert result.exception is None
     assert "All 2 private keys were opened in one process on this machine" in result.output
-    assert exchange.x5t in result.output
+    assert exchange_key.x5t in result.output
     assert all(one.x5t in result.output for one in domain.people[:2])
     assert result.output.count("NOT encrypted") == 2
     blob = (ceremony_files / "blob.json").read_bytes()
-    assert writer.open_blob(blob, exchange) == domain.parts
+    assert domain_writer.open_blob(blob, exchange_key) == domain.parts
 
 
 def test_combine_prints_json_with_a_schema(ceremony_files):

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support import gated_run, kits
+from support import domain_writer, gated_run, kits
 from support.ceremony_people import AtTerminal, Combiner, Custodian
 
 from drengine.actions.registry import CATALOGUE
@@ -110,8 +110,8 @@ class Estate:
         if self.site.chain[-1].content.config != config:
             self.site.change(lambda content: replace(content, config=config))
 
-    def call(self, exchange=None, *, is_open=True, rejected="", gates=()):
-        pem = exchange.certificate_pem.decode() if exchange else ""
+    def call(self, exchange_key=None, *, is_open=True, rejected="", gates=()):
+        pem = exchange_key.certificate_pem.decode() if exchange_key else ""
         needed = (
             (CeremonyCall(self.run, STEP, TARGET, self.sha256, pem, rejected),) if is_open else ()
         )
@@ -147,7 +147,7 @@ class Estate:
 
 class WaitingRun:
     def __init__(self, estate, certificate, **other):
-        world = gated_run.Place(gated_run.Person("sam", "security-officer")).world
+        world = gated_run.GatedRun(gated_run.Person("sam", "security-officer")).world
         self.runbook, self.site = load_runbook(RUNBOOK, "waiting", CATALOGUE), estate.site
         part = PlanPart("waiting", RUNBOOK, sha256_hex(RUNBOOK.encode()), {})
         plan = replace(world.plan, root=part)
@@ -180,12 +180,12 @@ class WaitingRun:
 
 
 @pytest.fixture(scope="module")
-def estate(tmp_path_factory, writer, people):
-    return Estate(tmp_path_factory.mktemp("estate"), writer.write_domain(people[:3], 2))
+def estate(tmp_path_factory, people):
+    return Estate(tmp_path_factory.mktemp("estate"), domain_writer.write_domain(people[:3], 2))
 
 
 @pytest.fixture(scope="module")
-def result(estate, exchange, people):
+def result(estate, exchange_key, people):
     """A connected ceremony, in which the certificate and the request are swapped at first."""
     estate.begin("connected")
     estate.call()
@@ -196,12 +196,12 @@ def result(estate, exchange, people):
         carl.expect("Waiting for Azure")
         ada.expect("Waiting for the new HSM")
         estate.call(people[3])
-        carl.hear(exchange_words(exchange.x5t))
+        carl.hear(exchange_words(exchange_key.x5t))
         carl.expect("✗")
         assert estate.replies(ReplyKind.CEREMONY_REQUEST) == []
         assert exchange_words(people[3].x5t) not in carl.said
-        estate.call(exchange)
-        code = carl.open(exchange_words(exchange.x5t))
+        estate.call(exchange_key)
+        code = carl.open(exchange_words(exchange_key.x5t))
         request = parse_request(Path(carl.request_file).read_bytes())
         estate.reply(
             ReplyKind.CEREMONY_REQUEST, replace(request, combiner_signs=b"x" * 32).to_bytes()
@@ -223,8 +223,8 @@ def result(estate, exchange, people):
     return data
 
 
-def test_a_connected_ceremony_survives_swaps_junk_and_typos(estate, result, exchange, writer):
-    assert writer.open_blob(parse_result(result).blob, exchange) == estate.domain.parts
+def test_a_connected_ceremony_survives_swaps_junk_and_typos(estate, result, exchange_key):
+    assert domain_writer.open_blob(parse_result(result).blob, exchange_key) == estate.domain.parts
     file = estate.write("result.json", b"\xef\xbb\xbf" + result + b"\r\n")
     with AtTerminal(estate.env("olga"), "ceremony", "verify", file, "-o", "json") as verify:
         assert verify.finish() == 0
@@ -236,8 +236,8 @@ def test_a_connected_ceremony_survives_swaps_junk_and_typos(estate, result, exch
     )
 
 
-def test_a_result_is_delivered_once_however_often_it_is_submitted(estate, result, exchange):
-    run = WaitingRun(estate, exchange)
+def test_a_result_is_delivered_once_however_often_it_is_submitted(estate, result, exchange_key):
+    run = WaitingRun(estate, exchange_key)
     assert [bool(run.submit(result)["signal"]) for _ in range(2)] == [True, False]
     note, accepted = run.recorded()
     assert (note.body["facts"]["channel"], accepted.body["ceremony"]) == ("connected", "contribute")
@@ -245,15 +245,15 @@ def test_a_result_is_delivered_once_however_often_it_is_submitted(estate, result
 
 
 @pytest.mark.parametrize("other", [{"exchange": "A" * 43}, {"domain": "0" * 64}, {"target": "x"}])
-def test_a_result_for_something_else_is_refused(estate, result, exchange, other):
-    run = WaitingRun(estate, exchange, **other)
+def test_a_result_for_something_else_is_refused(estate, result, exchange_key, other):
+    run = WaitingRun(estate, exchange_key, **other)
     with pytest.raises(CeremonyError):
         run.submit(result)
     assert run.recorded() == []
 
 
-def test_a_swapped_blob_is_refused_also_with_a_transcript_of_its_own(estate, result, exchange):
-    run, (blob, transcript) = WaitingRun(estate, exchange), parse_result(result)
+def test_a_swapped_blob_is_refused_also_with_a_transcript_of_its_own(estate, result, exchange_key):
+    run, (blob, transcript) = WaitingRun(estate, exchange_key), parse_result(result)
     swapped, unsigned = json.dumps(json.loads(blob), indent=1).encode(), Transcript()
     body = {**verify_transcript(transcript).to_json(), "blob_sha256": sha256_hex(swapped)}
     unsigned.append(
@@ -267,7 +267,7 @@ def test_a_swapped_blob_is_refused_also_with_a_transcript_of_its_own(estate, res
 
 
 def test_the_combiner_continues_after_a_kill_a_new_key_and_a_false_share(
-    estate, result, exchange, people, monkeypatch
+    estate, result, exchange_key, people, monkeypatch
 ):
     estate.begin("connected")
     estate.call(people[3])
@@ -277,8 +277,8 @@ def test_the_combiner_continues_after_a_kill_a_new_key_and_a_false_share(
     with Combiner(estate.env("carl")) as carl:
         carl.open(exchange_words(people[3].x5t))
         carl.expect("Skipped")
-        estate.call(exchange)
-        code = carl.open(exchange_words(exchange.x5t))
+        estate.call(exchange_key)
+        code = carl.open(exchange_words(exchange_key.x5t))
         estate.reply(ReplyKind.SHARE, estate.share("ben", carl))
         seal = contribute.seal_share
         monkeypatch.setattr(
@@ -293,22 +293,22 @@ def test_the_combiner_continues_after_a_kill_a_new_key_and_a_false_share(
         words = carl.result()
     with Combiner(estate.env("carl")) as again:
         assert again.result() == words
-    (second,), run = estate.replies(ReplyKind.CEREMONY_RESULT), WaitingRun(estate, exchange)
+    (second,), run = estate.replies(ReplyKind.CEREMONY_RESULT), WaitingRun(estate, exchange_key)
     run.submit(second)
     with pytest.raises(CeremonyError, match="already has"):
         run.submit(result)
 
 
 def test_a_rejected_blob_is_replaced_by_a_new_ceremony_whose_words_can_be_shown_again(
-    estate, exchange
+    estate, exchange_key
 ):
     estate.begin("connected")
-    run, rejected = WaitingRun(estate, exchange), ""
+    run, rejected = WaitingRun(estate, exchange_key), ""
     store, root = run.world.store, run.chain.run
     for _ in range(2):
-        estate.call(exchange, rejected=rejected)
+        estate.call(exchange_key, rejected=rejected)
         with Combiner(estate.env("carl")) as carl:
-            carl.open(exchange_words(exchange.x5t))
+            carl.open(exchange_words(exchange_key.x5t))
             request = parse_request(Path(carl.request_file).read_bytes())
             estate.reply(ReplyKind.CEREMONY_REQUEST, replace(request, combiner="cora").to_bytes())
             carl.expect("cora")
@@ -332,15 +332,15 @@ def test_a_rejected_blob_is_replaced_by_a_new_ceremony_whose_words_can_be_shown_
         carl.expect(words)
 
 
-def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exchange):
+def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exchange_key):
     estate.begin("")
-    estate.call(exchange)
+    estate.call(exchange_key)
     remembered = estate.site.home("ada").folder / "me/ceremony.json"
     remembered.unlink()
     with Combiner(estate.env("carl")) as carl, Custodian(estate.env("ada"), PASSPHRASE) as ada:
         ada.answers["Path of the security"] = estate.folder / "sd.json"
         ada.answers["Path of your custodian"] = estate.folder / "ada.key"
-        share = ada.contribute(carl.open(exchange_words(exchange.x5t)))
+        share = ada.contribute(carl.open(exchange_words(exchange_key.x5t)))
         assert (estate.replies(ReplyKind.SHARE), "ada.key" in remembered.read_text()) == ([], True)
         away = estate.site.root.rename(estate.folder / "away")
         try:
@@ -355,11 +355,11 @@ def test_offline_no_share_enters_the_kit_and_the_kit_may_fail_midway(estate, exc
     )
 
 
-def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estate, exchange):
+def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estate, exchange_key):
     estate.begin("offline")
-    estate.call(exchange)
+    estate.call(exchange_key)
     with Combiner(estate.env("carl")) as carl:
-        carl.open(exchange_words(exchange.x5t))
+        carl.open(exchange_words(exchange_key.x5t))
         for name in ("ben", "cleo"):
             carl.type(estate.write(f"{name}.json", estate.share(name, carl)))
             carl.expect(f"Received the share of {name}")
@@ -369,10 +369,10 @@ def test_offline_the_restore_blob_is_carried_although_the_kit_is_reachable(estat
 
 
 def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissions(
-    estate, exchange
+    estate, exchange_key
 ):
     estate.begin("connected")
-    call = estate.call(exchange)
+    call = estate.call(exchange_key)
     for name in ("carl", "ada"):
         versions = estate.site.home(name).folder.glob("kits/*/files/versions/*")
         for newer in sorted(versions)[1:]:
@@ -380,7 +380,7 @@ def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissi
     with Combiner(estate.env("carl"), "--offline", "--file", call) as carl:
         carl.expect("whether it still applies")
         carl.answers["give you this share"] = "y"
-        code = carl.open(exchange_words(exchange.x5t))
+        code = carl.open(exchange_words(exchange_key.x5t))
         with Custodian(
             estate.env("ada"), PASSPHRASE, "--offline", "--file", carl.request_file
         ) as ada:
@@ -389,13 +389,13 @@ def test_carried_files_are_enough_with_a_copy_of_the_kit_from_before_the_admissi
         carl.type(estate.write("ben.json", estate.share("ben", carl)))
         carl.result()
     assert [estate.replies(kind) for kind in ReplyKind] == [[]] * len(ReplyKind)
-    assert WaitingRun(estate, exchange).submit(Path(carl.result_file).read_bytes())["signal"]
+    assert WaitingRun(estate, exchange_key).submit(Path(carl.result_file).read_bytes())["signal"]
 
 
-def test_the_session_ends_with_the_run(estate, exchange):
+def test_the_session_ends_with_the_run(estate, exchange_key):
     estate.begin("connected")
-    estate.call(exchange)
+    estate.call(exchange_key)
     with Combiner(estate.env("carl")) as carl:
-        carl.open(exchange_words(exchange.x5t))
+        carl.open(exchange_words(exchange_key.x5t))
         estate.call(is_open=False)
         assert carl.finish() == 15

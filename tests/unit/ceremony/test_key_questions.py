@@ -38,8 +38,8 @@ def in_process(monkeypatch):
 
 
 @pytest.mark.usefixtures("in_process")
-def test_a_wrong_file_is_refused_at_once_and_the_good_key_is_kept(enter, key_folder, exchange):
-    (key_folder / "foreign.key").write_bytes(exchange.key_pem())
+def test_a_wrong_file_is_refused_at_once_and_the_good_key_is_kept(enter, key_folder, exchange_key):
+    (key_folder / "foreign.key").write_bytes(exchange_key.key_pem())
     (key_folder / "foreign.key").chmod(0o600)
     keys, asked = enter("foreign.key", "'1.key'", "1.key", ".", "none", "../exchange.cer", "2.key")
     assert [key.path.name for key in keys] == ["1.key", "2.key"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 from drengine.common.errors import GuardError
 from drengine.drills.people import PlayedPeople
@@ -13,7 +13,7 @@ from drengine.runs.status.view import read_run
 
 
 def test_a_gate_that_asked_anew_meanwhile_ends_no_drill(tmp_path):
-    place = Place(Person("ada", "security-officer"), run_class=RunClass.DRILL)
+    place = GatedRun(Person("ada", "security-officer"), run_class=RunClass.DRILL)
     people = PlayedPeople(place.store, {}, {}, tmp_path)
     asked = read_run(place.store, place.chain.run)
     with pytest.raises(GuardError, match="only signed decisions"):

@@ -6,7 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from support.two_step_run import RUN, SPEC, Change, Small
+from support.two_step_run import RUN, SPEC, Change, TwoStepRun
 
 from drengine.actions.action import StepContext
 from drengine.actions.hsm import candidate
@@ -44,7 +44,7 @@ def approve(run, step, administrators=None):
 def run(monkeypatch):
     """Return a run whose adoption was approved with the operator and ada as administrators."""
     part = PlanPart("small", RUNBOOK, "0", {}, {"adopted_candidate": {"asks_again": True}})
-    run = Small(part=part, change=Change(replace(SPEC, request_kind=RequestKind.SWITCH)))
+    run = TwoStepRun(part=part, change=Change(replace(SPEC, request_kind=RequestKind.SWITCH)))
 
     async def read_administrators(_ctx):
         return run.backup["administrators"]

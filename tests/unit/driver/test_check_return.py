@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from support.two_step_run import RUN, SPEC, Change, Small
+from support.two_step_run import RUN, SPEC, Change, TwoStepRun
 
 from drengine.driver import check_return
 from drengine.engine.run_state import read_state
@@ -32,7 +32,7 @@ def switch(name, needs=""):
 
 def recovery(steps, head="", **members):
     part = PlanPart("small", f"{HEAD}{head}steps:\n{steps}", "0", {}, **members)
-    return Small(part=part, change=Change(replace(SPEC, request_kind=RequestKind.SWITCH)))
+    return TwoStepRun(part=part, change=Change(replace(SPEC, request_kind=RequestKind.SWITCH)))
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote, quote_plus
 
 import pytest
-from support.two_step_run import RUN, WHERE, Small, told
+from support.two_step_run import RUN, WHERE, TwoStepRun, send_signal
 
 from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.gate_wording.context import describe_context
@@ -84,7 +84,7 @@ def secrets_of(plan) -> CommandSecrets:
 
 
 @dataclass
-class Job(Small):
+class Job(TwoStepRun):
     """A run whose commands are real if it has a folder, and otherwise end with `codes`."""
 
     plan: Any = None
@@ -326,7 +326,7 @@ def test_the_check_of_an_optional_command_still_counts_the_next_day():
 def test_an_optional_command_with_an_unknown_outcome_blocks_no_rollback():
     job = job_of("plain", [1], [], {"id": "ask", "gate": {}}, **OPTIONAL)
     job.drive()
-    assert told(job, "rollback", reason="not needed").state.status is RunStatus.ROLLED_BACK
+    assert send_signal(job, "rollback", reason="not needed").state.status is RunStatus.ROLLED_BACK
 
 
 def killed_job(kind, checks=(3,)) -> Job:
@@ -338,7 +338,7 @@ def killed_job(kind, checks=(3,)) -> Job:
 
 
 def resolve(job, *, found):
-    return told(job, "resolve", found=found, reason="looked").state.steps["change"]
+    return send_signal(job, "resolve", found=found, reason="looked").state.steps["change"]
 
 
 def test_after_a_reboot_the_check_decides_that_a_command_runs_again():
@@ -386,7 +386,7 @@ def test_resolve_neither_restarts_nor_passes_a_command_that_still_runs(found):
 def test_a_person_cannot_skip_an_unknown_outcome():
     job = job_of("plain", [1])
     job.drive()
-    assert told(job, "skip", reason="in a hurry").state.steps["change"].status is S.UNKNOWN
+    assert send_signal(job, "skip", reason="in a hurry").state.steps["change"].status is S.UNKNOWN
 
 
 @pytest.mark.parametrize(
@@ -434,7 +434,7 @@ def test_a_failed_command_can_be_skipped_and_stays_in_the_result(shell, monkeypa
     monkeypatch.delenv("DNS_TOKEN")
     offered = next_commands(RunView(RUN, {RUN: job.to_end()}, plan=job.plan))
     assert [step.argv[1] for step in offered] == ["resume", "skip"]
-    state = told(job, "skip", reason="the application is down").state
+    state = send_signal(job, "skip", reason="the application is down").state
     assert state.status is RunStatus.FINISHED
     assert len(manual_tasks(state.steps.values())) == len(named_as_failed(job)) == 1
 
@@ -458,8 +458,12 @@ def test_an_added_command_does_not_use_up_the_approval_of_a_shipped_gate(added, 
     doc["merged_from"] = {"runbook": "base", "sha256": "", "added": added}
     job = Job(plan=plan_of(json.dumps(doc)), codes={"run": [0]})
     asked = job.to_end().steps["ask"].gate
-    told(job, "approve", "approver:a", step="ask", request_seq=asked.seq, digest=asked.digest)
-    assert told(job, "withdraw", "approver:a", step="ask").state.steps["ask"].status is status
+    send_signal(
+        job, "approve", "approver:a", step="ask", request_seq=asked.seq, digest=asked.digest
+    )
+    assert (
+        send_signal(job, "withdraw", "approver:a", step="ask").state.steps["ask"].status is status
+    )
     assert job.calls == ["run"]
 
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 from support import launcher
-from support.two_step_run import RUN, Small, told
+from support.two_step_run import RUN, TwoStepRun, send_signal
 
 from drengine.actions.action import CommandCall, CommandResult
 from drengine.actions.registry import CATALOGUE, REGISTRY
@@ -51,7 +51,7 @@ class Dying(LocalCommands):
 
 
 @dataclass
-class Commanding(Small):
+class Commanding(TwoStepRun):
     """A run of one command, on this host."""
 
     commands: Any = None
@@ -130,7 +130,7 @@ def test_after_a_crash_a_person_sees_how_the_command_failed_and_keeps_its_output
     step = small.step
     assert (step.status, "exit code 7" in step.error["message"]) == (S.UNKNOWN, True)
     file.write_text("exit 0")
-    step = told(small, "resolve", found=True, reason="looked").state.steps["change"]
+    step = send_signal(small, "resolve", found=True, reason="looked").state.steps["change"]
     assert (step.status, step.outputs["record"]) == (S.SUCCEEDED, "a-1")
 
 
@@ -146,7 +146,7 @@ def test_after_a_crash_without_a_check_a_person_decides(commanding, file):
     crash(small, keeps_result=False)
     assert (small.step.status, file.read_text()) == (S.UNKNOWN, "x")
     seq = small.drive().state.steps["change"].unknown_seq
-    absent = told(small, "resolve", outcome="absent", found=False, reason="looked", seq=seq)
+    absent = send_signal(small, "resolve", outcome="absent", found=False, reason="looked", seq=seq)
     assert absent.state.steps["change"].status is S.SUCCEEDED
     assert file.read_text() == "xx"
 
@@ -385,7 +385,7 @@ def test_a_service_that_a_command_started_can_print_and_does_not_count_as_the_co
 def test_a_rollback_says_that_what_a_command_did_stays(commanding, file):
     small = commanding(run=[*PYTHON, SWITCH, str(file)], check=[*PYTHON, "import sys; sys.exit(3)"])
     assert small.step.status is S.FAILED  # its check does not hold after it, however long it waits
-    step = told(small, "rollback", reason="given up").state.steps["change"]
+    step = send_signal(small, "rollback", reason="given up").state.steps["change"]
     assert (step.undo, "what the command did stays" in step.detail) == (UndoStatus.KEPT, True)
     assert file.read_text() == "x"
 
@@ -395,5 +395,5 @@ def test_a_command_that_did_not_print_its_output_is_resolved_as_advised(commandi
     advised = f"drengine resolve {RUN} change --found --set ticket=VALUE --reason TEXT"
     assert advised in small.step.error["hint"]
     assert advised in small.step.error["hint"], "also after a resume"
-    step = told(small, "resolve", found=True, outputs={"ticket": "42"}).state.steps["change"]
+    step = send_signal(small, "resolve", found=True, outputs={"ticket": "42"}).state.steps["change"]
     assert (step.status, step.outputs["ticket"], file.read_text()) == (S.SUCCEEDED, "42", "x")

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.two_step_run import FAN, ONE, RUN, SPEC, TEXT, Change, Small
+from support.two_step_run import CHILD_RUNBOOK, FAN_OUT_RUNBOOK, RUN, SPEC, TEXT, Change, TwoStepRun
 
 from drengine.actions.action import Absent, ProbeResult, StepContext, Verified
 from drengine.engine.core.commands import StopReason
@@ -112,7 +112,7 @@ def test_steps_that_begin_side_by_side_share_one_look():
 
 @pytest.mark.parametrize(("text", "reads"), [(TEXT, 4), (AGAIN, 3)], ids=["harm", "repeatable"])
 def test_a_request_whose_intent_was_copied_late_is_checked_anew_where_it_may_do_harm(text, reads):
-    small = Small()
+    small = TwoStepRun()
 
     async def late(*_: object) -> None:
         if small.kinds()[-1] is R.INTENT:
@@ -124,7 +124,7 @@ def test_a_request_whose_intent_was_copied_late_is_checked_anew_where_it_may_do_
 def test_after_a_word_of_a_person_the_next_step_reads_anew():
     once, again = AGAIN, AGAIN[AGAIN.index("  - id: change") :]
     again = again.replace("id: change", "id: again").replace("[ask]", "[change]")
-    small, change = Small(), Reading(replace(SPEC, repeat=Repeat.BY_NAME))
+    small, change = TwoStepRun(), Reading(replace(SPEC, repeat=Repeat.BY_NAME))
 
     def said() -> None:
         for kind in ("pause", "continue"):
@@ -146,7 +146,7 @@ def test_people_are_asked_by_what_was_read_back_just_before():
     assert reads_of(TEXT + gate, None, small=Shown(), ends=StopReason.WAITING) == 1 + 3
 
 
-class Shown(Small):
+class Shown(TwoStepRun):
     """Its gates show what a list of instances says."""
 
     async def _read(self, ctx: StepContext) -> str:
@@ -159,7 +159,7 @@ def reads_of(
     alters: tuple[str, ...] | None,
     *,
     unread: tuple[str, ...] = (),
-    small: Small | None = None,
+    small: TwoStepRun | None = None,
     change: Reading | None = None,
     ends: StopReason = StopReason.DONE,
     **more: Any,
@@ -172,7 +172,7 @@ def reads_of(
         asked.append("instances")
         return []
 
-    small = small or Small()
+    small = small or TwoStepRun()
     small.change = change or Reading(
         replace(SPEC, repeat=Repeat.BY_NAME, alters=alters), unread=unread
     )
@@ -195,8 +195,8 @@ class Proof(Change):
 
 
 PROOF = "  - id: proof\n    action: thing.proof\n"
-CHANGE = ONE[ONE.index("  - id: change") :]
-INPUTS = ONE.removesuffix(CHANGE)
+CHANGE = CHILD_RUNBOOK[CHILD_RUNBOOK.index("  - id: change") :]
+INPUTS = CHILD_RUNBOOK.removesuffix(CHANGE)
 
 
 @pytest.mark.parametrize(
@@ -216,8 +216,8 @@ def test_a_proof_goes_on_from_the_last_one_of_the_children_before_it(child, read
 
     part = PlanPart("one", INPUTS + child, "0", {}, deferred=("name",))
     things = {"things": [{"name": "a", "id": "/a"}]}
-    text = FAN + PROOF + "    needs: [each]\n"
-    small = Small(part=PlanPart("fan", text, "0", {}, things, children={"each": part}))
+    text = FAN_OUT_RUNBOOK + PROOF + "    needs: [each]\n"
+    small = TwoStepRun(part=PlanPart("fan", text, "0", {}, things, children={"each": part}))
     small.specs = {"thing.proof": replace(SPEC, name="thing.proof", repeat=Repeat.READ)}
     made = small.world()
     actions = {**made.registry.actions, "thing.proof": Proof(small.specs["thing.proof"])}
@@ -249,7 +249,9 @@ class Listing(Change):
         return await super().verify(ctx)
 
 
-def count_listings(steps: str, during_verdict: Callable[[Small], None] = lambda _: None) -> Any:
+def count_listings(
+    steps: str, during_verdict: Callable[[TwoStepRun], None] = lambda _: None
+) -> Any:
     """Drive a verdict and further steps; return how often the list and the health were read."""
     reads: Counter[str] = Counter()
 
@@ -257,7 +259,7 @@ def count_listings(steps: str, during_verdict: Callable[[Small], None] = lambda 
         reads[name] += 1
         return []
 
-    small = Small()
+    small = TwoStepRun()
     verdict = "  - id: verdict\n    action: thing.verdict\n    needs: [change]\n"
     small.part = replace(small.part, runbook_text=TEXT + verdict + steps)
     reading = replace(SPEC, repeat=Repeat.READ)
@@ -289,7 +291,7 @@ def test_the_inventory_uses_the_listing_of_the_verdict_but_reads_health_again():
 
 
 def test_a_listing_that_took_minutes_is_used_too():
-    def take_minutes(small: Small) -> None:
+    def take_minutes(small: TwoStepRun) -> None:
         small.clock.at_ms += 300_000
 
     assert count_listings(INVENTORY, take_minutes)["list"] == 1
@@ -307,7 +309,7 @@ def test_the_inventory_lists_again_after_a_change():
 
 
 def test_the_inventory_lists_again_after_a_pause():
-    def pause_and_continue(small: Small) -> None:
+    def pause_and_continue(small: TwoStepRun) -> None:
         for kind in ("pause", "continue"):
             small.store.put_signal(Signal(kind, RUN, kind, "operator:x", {"reason": "look"}, 0))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.two_step_run import RUN, Small
+from support.two_step_run import RUN, TwoStepRun
 
 from drengine.actions.action import Present
 from drengine.common.errors import StoreFailed
@@ -27,13 +27,13 @@ def child(name: str) -> str:
     return f"  - {{id: {name}, runbook: inner, needs: [ask]}}\n"
 
 
-def append(small: Small, run: str, kind: R, body: dict) -> None:
+def append(small: TwoStepRun, run: str, kind: R, body: dict) -> None:
     chain = Chain.open(small.world(), run)
     chain.append(kind, body)
     chain.release()
 
 
-def sign(small: Small, run: str = RUN) -> None:
+def sign(small: TwoStepRun, run: str = RUN) -> None:
     """Drive the run to a gate, and record an approval that is valid for an hour."""
     small.drive()
     gate = read_state(small.store, run).steps["ask"].gate
@@ -45,7 +45,7 @@ def sign(small: Small, run: str = RUN) -> None:
 
 def test_two_children_behind_an_expired_gate_void_it_once():
     inner = part(ASK)
-    small = Small(part=part(ASK + child("a") + child("b"), a=inner, b=inner))
+    small = TwoStepRun(part=part(ASK + child("a") + child("b"), a=inner, b=inner))
     sign(small)
     small.drive()
     small.clock.at_ms += 2 * HOUR
@@ -54,7 +54,7 @@ def test_two_children_behind_an_expired_gate_void_it_once():
 
 
 def test_a_gate_asks_again_at_once_when_its_only_child_has_stopped_for_its_expiry():
-    small = Small(
+    small = TwoStepRun(
         part=part(ASK + child("a"), a=part(CHANGE + CHANGE.replace("id: change", "id: b")))
     )
     sign(small)
@@ -69,7 +69,7 @@ def test_a_gate_asks_again_at_once_when_its_only_child_has_stopped_for_its_expir
 
 def test_a_grandchild_follows_its_request_while_the_gate_of_the_root_asks_again():
     middle = part("  - {id: b, runbook: inner}\n", b=part(CHANGE))
-    small = Small(part=part(ASK + child("a"), a=middle))
+    small = TwoStepRun(part=part(ASK + child("a"), a=middle))
     sign(small)
     small.change.answers.append(StoreFailed("the process dies before it records a response"))
     with pytest.raises(StoreFailed):
@@ -82,7 +82,7 @@ def test_a_grandchild_follows_its_request_while_the_gate_of_the_root_asks_again(
 
 def test_a_request_behind_a_gate_of_the_child_is_not_the_first_for_the_gate_of_the_parent():
     steps = ASK + child("a") + CHANGE
-    small = Small(part=part(steps, a=part(ASK + CHANGE)))
+    small = TwoStepRun(part=part(steps, a=part(ASK + CHANGE)))
     sign(small)
     sign(small, f"{RUN}/a")
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from support import memory_store
-from support.gated_run import Person, Place
-from support.two_step_run import RUN, Small
+from support.gated_run import GatedRun, Person
+from support.two_step_run import RUN, TwoStepRun
 
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.engine.journal.chain import MAX_SIGNAL_BYTES
@@ -17,8 +17,8 @@ from drengine.engine.state.records import Signal
 
 
 @pytest.fixture
-def place() -> Place:
-    return Place(Person("ada", "security-officer"))
+def place() -> GatedRun:
+    return GatedRun(Person("ada", "security-officer"))
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def old_door(monkeypatch):
     monkeypatch.setattr(memory_store, "check_signal", lambda _: None)
 
 
-def put(place: Place, body: dict[str, Any], *, id_="s-1", kind="approve", actor="approver:eve"):
+def put(place: GatedRun, body: dict[str, Any], *, id_="s-1", kind="approve", actor="approver:eve"):
     place.store.put_signal(Signal(id_, place.chain.run, kind, actor, body, place.clock.now))
 
 
@@ -100,7 +100,7 @@ def test_the_longest_rejection_that_the_door_takes_fits_into_its_record(place, s
 
 
 def test_what_comes_behind_a_cancel_is_recorded_and_nothing_stays_in_the_inbox(monkeypatch):
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     small.store.put_signal(Signal("c", RUN, "cancel", "operator:x", {"reason": "no"}, 0))
     real = small.store.set_status
@@ -146,7 +146,7 @@ def test_the_engine_ignores_a_note_that_is_too_long_or_whose_file_is_lost(place,
 
 
 def test_a_note_that_comes_with_the_end_of_a_run_is_recorded(monkeypatch):
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     small.store.put_signal(Signal("c", RUN, "cancel", "operator:x", {"reason": "no"}, 0))
     real = small.store.set_status

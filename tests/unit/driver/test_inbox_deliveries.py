@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from campaigns.simulation.scene import restore_blob
-from support.gated_run import NOW, Person, Place
+from support.gated_run import NOW, GatedRun, Person
 
 from drengine.actions.action import AttachmentResult
 from drengine.actions.registry import CATALOGUE
@@ -54,7 +54,7 @@ GATED = f"""\
 
 def begin(text: str):
     """Begin a run of a runbook that waits for its delivery."""
-    world = Place(Person("ada", "security-officer")).world
+    world = GatedRun(Person("ada", "security-officer")).world
     runbook = load_runbook(text, "waiting", CATALOGUE)
     part = PlanPart("waiting", text, sha256_hex(text.encode()), {"target_hsm": "contoso"})
     plan = replace(world.plan, root=part)
@@ -87,7 +87,7 @@ def delivered():
 
 
 def test_what_is_attached_is_taken_in_before_the_file_that_was_handed_in_first():
-    place = Place(Person("ada", "security-officer"))
+    place = GatedRun(Person("ada", "security-officer"))
     run, step = place.chain.run, {"step": "ask"}
     for number, kind in enumerate(("deliver", "skip", "attach")):
         place.store.put_signal(Signal(f"s-{number}", run, kind, "operator:ada", step, NOW))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
-from support.two_step_run import FAN, ONE, RUN, SPEC, Change, Small
+from support.two_step_run import CHILD_RUNBOOK, FAN_OUT_RUNBOOK, RUN, SPEC, Change, TwoStepRun
 
 from drengine.actions.action import Present
 from drengine.cli.progress import Lines
@@ -47,9 +47,9 @@ class Silent(Change):
         await asyncio.Event().wait()
 
 
-def silent(**how: Any) -> Small:
+def silent(**how: Any) -> TwoStepRun:
     stop = asyncio.Event()
-    return Small(change=Silent(SPEC, stop=stop, **how), stop=stop)
+    return TwoStepRun(change=Silent(SPEC, stop=stop, **how), stop=stop)
 
 
 def test_one_stop_ends_a_run_whose_service_does_not_answer():
@@ -75,11 +75,11 @@ def test_what_was_sent_and_not_answered_is_recorded_and_looked_for_first():
 def test_children_whose_service_does_not_answer_end_and_record_it_too():
     part = PlanPart(
         "fan",
-        FAN,
+        FAN_OUT_RUNBOOK,
         "0",
         {},
         {"things": [{"name": name, "id": f"/{name}"} for name in ("a", "b")]},
-        children={"each": PlanPart("one", ONE, "0", {}, deferred=("name",))},
+        children={"each": PlanPart("one", CHILD_RUNBOOK, "0", {}, deferred=("name",))},
     )
     small = replace(silent(answers_send=False), part=part)
     assert small.drive().stop_reason is StopReason.INTERRUPTED
@@ -91,7 +91,7 @@ def test_children_whose_service_does_not_answer_end_and_record_it_too():
 # a place for the copies that is gone
 
 
-def copied_but_at(small: Small, *fails_at: int) -> None:
+def copied_but_at(small: TwoStepRun, *fails_at: int) -> None:
     """Let the copy fail each time that it is waited for with one of these numbers."""
     calls, world = [], small.world
 
@@ -105,7 +105,7 @@ def copied_but_at(small: Small, *fails_at: int) -> None:
 
 
 def test_a_place_that_vanishes_just_before_a_request_is_waited_for():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     copied_but_at(small, 2)
     assert small.drive().stop_reason is StopReason.DONE
@@ -114,7 +114,7 @@ def test_a_place_that_vanishes_just_before_a_request_is_waited_for():
 
 
 def test_a_long_wait_for_the_copy_is_shown_with_its_limit_until_the_step_goes_on():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     copied_but_at(small, 1)
     assert small.drive().stop_reason is StopReason.DONE
@@ -130,7 +130,7 @@ def test_a_long_wait_for_the_copy_is_shown_with_its_limit_until_the_step_goes_on
 
 
 def test_a_wait_for_the_copy_is_a_line_for_pipes_and_is_shown_until_the_next_resume():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     copied_but_at(small, 1, 2)
     with pytest.raises(NotCopied):
@@ -150,7 +150,7 @@ def test_a_wait_for_the_copy_is_a_line_for_pipes_and_is_shown_until_the_next_res
 
 @pytest.mark.parametrize("comes_back", [True, False])
 def test_a_run_that_is_cancelled_while_it_waits_for_the_copy_advises_no_resume(comes_back):
-    small, world = Small(), Small.world
+    small, world = TwoStepRun(), TwoStepRun.world
     small.approve()
 
     async def copied(state: RunState, seconds: float) -> None:
@@ -169,7 +169,7 @@ def test_a_run_that_is_cancelled_while_it_waits_for_the_copy_advises_no_resume(c
 
 
 def test_what_was_checked_before_a_copy_that_came_late_is_checked_again():
-    small, world, calls = Small(), Small.world, []
+    small, world, calls = TwoStepRun(), TwoStepRun.world, []
     small.approve()
     made = world(small)
 
@@ -186,7 +186,7 @@ def test_what_was_checked_before_a_copy_that_came_late_is_checked_again():
 
 
 def test_what_was_never_sent_for_want_of_a_copy_is_no_unknown_outcome():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     copied_but_at(small, 1, 2)
     with pytest.raises(NotCopied):
@@ -199,7 +199,7 @@ def test_what_was_never_sent_for_want_of_a_copy_is_no_unknown_outcome():
 
 
 def test_a_stop_while_the_intent_is_copied_is_no_unknown_outcome_either():
-    small, calls = Small(), []
+    small, calls = TwoStepRun(), []
     small.approve()
 
     async def copied(state: RunState, seconds: float) -> None:
@@ -221,7 +221,7 @@ def test_a_stop_while_the_intent_is_copied_is_no_unknown_outcome_either():
 @pytest.mark.slow
 def test_a_run_waits_for_people_as_long_as_it_takes(monkeypatch):
     """A look every fifth of a second comes to ten thousand in half an hour."""
-    small = Small()
+    small = TwoStepRun()
     looks, rests = 0, []
 
     def peek(_: str) -> list[Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from support.two_step_run import RUN, SPEC, Change, Small
+from support.two_step_run import RUN, SPEC, Change, TwoStepRun
 
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import NotAuthorized
@@ -20,7 +20,7 @@ SWITCH = "az sql mi tde-key set -g sql --mi first"
 
 def refuse(monkeypatch, permission: str, *, may_be_delegated: bool) -> tuple[list[str], str]:
     """Return the next az commands and the step's hint after its request was refused."""
-    small = Small(Change(replace(SPEC, may_be_delegated=may_be_delegated)))
+    small = TwoStepRun(Change(replace(SPEC, may_be_delegated=may_be_delegated)))
     monkeypatch.setattr(Change, "manual", lambda *_: SWITCH)
     message = f"The client does not have authorization to perform action '{permission}' over scope"
     refusal = NotAuthorized(message, status=403, service_code="AuthorizationFailed")

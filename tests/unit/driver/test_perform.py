@@ -10,7 +10,16 @@ from typing import Any
 import pytest
 from support import memory_store
 from support.memory_store import MemoryStore
-from support.two_step_run import FAN, ONE, RUN, SPEC, TEXT, Change, Small, told
+from support.two_step_run import (
+    CHILD_RUNBOOK,
+    FAN_OUT_RUNBOOK,
+    RUN,
+    SPEC,
+    TEXT,
+    Change,
+    TwoStepRun,
+    send_signal,
+)
 
 from drengine.actions.action import Present, StepContext, Undecidable
 from drengine.common.errors import (
@@ -39,8 +48,8 @@ from drengine.runbook.types.plan import PlanPart
 
 
 @pytest.fixture
-def small() -> Small:
-    return Small()
+def small() -> TwoStepRun:
+    return TwoStepRun()
 
 
 def test_an_approved_step_is_sent_once_and_the_run_ends(small):
@@ -138,7 +147,7 @@ def test_a_long_fact_that_did_not_change_stays_approved(small, monkeypatch, by):
     assert is_short is (by == "this version")
 
 
-def broken(small: Small, method: str) -> Callable[[], None]:
+def broken(small: TwoStepRun, method: str) -> Callable[[], None]:
     """Let a method of the store fail once."""
     real = getattr(small.store, method)
 
@@ -242,7 +251,7 @@ def test_a_run_has_its_targets_with_its_record_0_or_does_not_begin(small):
 def test_what_was_done_by_hand_is_read_back_and_never_sent(small):
     small.approve()
     shown = small.store.put_object(b"a transcript")
-    outcome = told(small, "mark", evidence=shown, reason="done in the portal")
+    outcome = send_signal(small, "mark", evidence=shown, reason="done in the portal")
     assert outcome.stop_reason is StopReason.DONE
     assert small.change.sent == []
     step = outcome.state.steps["change"]
@@ -253,12 +262,12 @@ def test_what_cannot_be_read_back_takes_a_second_person_with_the_same_evidence(s
     small.approve()
     small.change.seen.append(block("G2", "it cannot be seen"))
     shown, other = small.store.put_object(b"a transcript"), small.store.put_object(b"another")
-    assert told(small, "mark", evidence=shown).stop_reason is StopReason.FAILED
-    assert told(small, "mark", evidence=shown).stop_reason is StopReason.FAILED, (
+    assert send_signal(small, "mark", evidence=shown).stop_reason is StopReason.FAILED
+    assert send_signal(small, "mark", evidence=shown).stop_reason is StopReason.FAILED, (
         "the same person again"
     )
-    assert told(small, "mark", "operator:y", evidence=other).stop_reason is StopReason.FAILED
-    outcome = told(small, "mark", "operator:z", evidence=other)
+    assert send_signal(small, "mark", "operator:y", evidence=other).stop_reason is StopReason.FAILED
+    outcome = send_signal(small, "mark", "operator:z", evidence=other)
     assert outcome.stop_reason is StopReason.DONE
     assert R.STEP_ATTESTED in small.kinds()
     assert small.change.sent == []
@@ -275,7 +284,7 @@ def test_closing_a_task_does_not_release_the_step_that_waits_for_it(small, monke
         undone.setattr(Change, "verify", wait_for_people)
         before = small.drive()
         small.change.found.extend([Present()] * 2)
-        after = told(small, "note", text=done_text(task))
+        after = send_signal(small, "note", text=done_text(task))
     assert done_text(task) in [record.body.get("why") for record in small.store.read(RUN)]
     assert before.stop_reason is after.stop_reason is StopReason.NEEDS
     assert after.state.steps["change"].status is not S.SUCCEEDED
@@ -286,7 +295,7 @@ def test_a_failed_step_is_left_out_with_a_reason_and_the_run_ends(small):
     small.approve()
     small.change.answers.append(AzureError("400: no", status=400))
     assert small.drive().stop_reason is StopReason.FAILED
-    outcome = told(small, "skip", reason="not needed this time")
+    outcome = send_signal(small, "skip", reason="not needed this time")
     assert outcome.stop_reason is StopReason.DONE
     assert outcome.state.steps["change"].status is S.SKIPPED
     assert len(small.change.sent) == 1
@@ -296,16 +305,18 @@ def test_what_may_be_taking_effect_is_never_left_out(small):
     small.approve()
     small.change.answers.append(UnknownOutcome("the connection broke"))
     assert small.drive().stop_reason is StopReason.UNKNOWN
-    assert told(small, "skip", reason="in a hurry").stop_reason is StopReason.UNKNOWN
-    outcome = told(small, "resolve", found=False, reason="looked in the portal")
+    assert send_signal(small, "skip", reason="in a hurry").stop_reason is StopReason.UNKNOWN
+    outcome = send_signal(small, "resolve", found=False, reason="looked in the portal")
     assert outcome.stop_reason is StopReason.DONE
     assert len(small.change.sent) == 2
 
 
 def test_a_resume_of_a_fan_out_touches_only_what_is_not_done():
-    child = PlanPart("one", ONE, "0", {}, deferred=("name",))
+    child = PlanPart("one", CHILD_RUNBOOK, "0", {}, deferred=("name",))
     things = [{"name": name, "id": f"/{name}"} for name in ("a", "b", "c")]
-    fan = Small(part=PlanPart("fan", FAN, "0", {}, {"things": things}, children={"each": child}))
+    fan = TwoStepRun(
+        part=PlanPart("fan", FAN_OUT_RUNBOOK, "0", {}, {"things": things}, children={"each": child})
+    )
     fan.change.answers.extend([None, AzureError("400: no", status=400)])
     assert fan.drive().stop_reason is StopReason.FAILED
     first = list(fan.change.runs)
@@ -328,23 +339,23 @@ class Undecided(Change):
         return Undecidable("it cannot be told")
 
 
-def guard_refuses(small: Small) -> None:
+def guard_refuses(small: TwoStepRun) -> None:
     small.guard_holds = False
 
 
-def service_refuses(small: Small) -> None:
+def service_refuses(small: TwoStepRun) -> None:
     small.change.answers.append(AzureError("400: no", status=400))
 
 
-def reading_back_differs(small: Small) -> None:
+def reading_back_differs(small: TwoStepRun) -> None:
     small.change.seen.append(block("G2", "it is another"))
 
 
-def looking_cannot_tell(small: Small) -> None:
+def looking_cannot_tell(small: TwoStepRun) -> None:
     small.change = Undecided(SPEC)
 
 
-def answer_is_lost(small: Small) -> None:
+def answer_is_lost(small: TwoStepRun) -> None:
     small.change.answers.append(UnknownOutcome("the connection broke"))
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from support.two_step_run import ONE, RUN, Small
+from support.two_step_run import CHILD_RUNBOOK, RUN, TwoStepRun
 
 from drengine.actions.gate_wording import describe_request
 from drengine.common.errors import AzureError, NotAuthorized
@@ -50,7 +50,7 @@ REFUSED = AzureError("refused", status=400)
 
 
 @dataclass
-class Watched(Small):
+class Watched(TwoStepRun):
     """Keeps the work that the gate's rule was last told of."""
 
     own_work: OwnWork = field(default_factory=OwnWork)
@@ -67,7 +67,7 @@ class Watched(Small):
 def voided_run(*answers: Any) -> Watched:
     """Return a run that has stopped at the last of these responses, with its gate voided."""
     things = {"things": [{"name": "a"}, {"name": "b"}]}
-    children = {"each": PlanPart("one", ONE, "1", {}, deferred=("name",))}
+    children = {"each": PlanPart("one", CHILD_RUNBOOK, "1", {}, deferred=("name",))}
     small = Watched(part=PlanPart("small", TEXT, "0", {}, things, children=children))
     small.change.answers.extend(answers)
     small.approve()

@@ -6,7 +6,7 @@ from dataclasses import replace
 from itertools import pairwise
 
 import pytest
-from support.two_step_run import SPEC, TEXT, Change, Small
+from support.two_step_run import SPEC, TEXT, Change, TwoStepRun
 
 from drengine.actions.action import Present, StepContext, Verified
 from drengine.common.errors import AzureError
@@ -23,14 +23,14 @@ NO_NETWORK = AzureError("connection reset", transient=True)
 BUSY = AzureError("another backup is running", status=409, service_code="Conflict", transient=True)
 
 
-def approved_run(text: str, *answers: Exception) -> Small:
+def approved_run(text: str, *answers: Exception) -> TwoStepRun:
     change = Change(HARMLESS, answers=list(answers))
-    small = Small(change, part=PlanPart("small", text, "0", {}), specs={SPEC.name: HARMLESS})
+    small = TwoStepRun(change, part=PlanPart("small", text, "0", {}), specs={SPEC.name: HARMLESS})
     small.approve()
     return small
 
 
-def shown_events(small: Small, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
+def shown_events(small: TwoStepRun, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
     """Drive the run, and return its events."""
     events = Events()
     shown = []

@@ -7,7 +7,7 @@ from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
-from support.two_step_run import SPEC, Change, Small, told
+from support.two_step_run import SPEC, Change, TwoStepRun, send_signal
 
 from drengine.actions.action import Absent, Busy, InProgress, Present, Verified
 from drengine.common.errors import AzureError, NotAuthorized, UnknownOutcome
@@ -38,9 +38,9 @@ def no_role() -> AzureError:
     return AzureError("no role", status=400, service_code="AzureKeyVaultMissingPermissions")
 
 
-def changing(*answers: Exception) -> Small:
+def changing(*answers: Exception) -> TwoStepRun:
     change = Change(replace(SPEC, repeat=Repeat.BY_NAME), answers=list(answers))
-    small = Small(change=change)
+    small = TwoStepRun(change=change)
     small.approve()
     return small
 
@@ -96,7 +96,9 @@ def test_waiting_for_a_busy_resource_does_not_use_up_the_limit_of_an_outage():
 
 
 def test_waiting_for_a_result_does_not_use_up_the_limit_of_an_outage(monkeypatch):
-    small = Small(change=Change(replace(SPEC, repeat=Repeat.BY_NAME, settle_ms=25 * MINUTE_MS)))
+    small = TwoStepRun(
+        change=Change(replace(SPEC, repeat=Repeat.BY_NAME, settle_ms=25 * MINUTE_MS))
+    )
     small.approve()
     small.change.found.append(NO_NETWORK)
 
@@ -141,7 +143,7 @@ def test_an_outage_after_a_long_operation_gets_a_time_of_its_own(monkeypatch):
 
 @pytest.mark.parametrize(("settle_ms", "minutes"), [(None, 120), (180 * MINUTE_MS, 180), (0, 0)])
 def test_a_look_may_say_how_long_it_is_repeated(monkeypatch, settle_ms, minutes):
-    small = Small(change=Change(replace(SPEC, settle_ms=120 * MINUTE_MS)))
+    small = TwoStepRun(change=Change(replace(SPEC, settle_ms=120 * MINUTE_MS)))
     small.approve()
 
     async def verify(*_: object) -> Verified:
@@ -177,7 +179,7 @@ def forbidden(message: str = "no permission") -> NotAuthorized:
     return NotAuthorized(message, status=403, service_code="Forbidden")
 
 
-def gone_until(small: Small, at_ms: int) -> None:
+def gone_until(small: TwoStepRun, at_ms: int) -> None:
     """Let nothing be read before that time."""
     read = small.clock.sleep_until
 
@@ -191,13 +193,13 @@ def gone_until(small: Small, at_ms: int) -> None:
 
 
 def test_a_gate_waits_for_a_network_that_is_gone_for_ten_minutes():
-    small = Small()
+    small = TwoStepRun()
     gone_until(small, small.clock.now_ms() + 10 * MINUTE_MS)
     assert small.drive().stop_reason is StopReason.WAITING
 
 
 def test_a_process_that_is_ended_while_it_waits_for_the_network_is_interrupted_not_failed():
-    small = Small(unreadable=unreached())
+    small = TwoStepRun(unreadable=unreached())
 
     async def end_instead_of_sleeping(_: int) -> None:
         small.stop.set()
@@ -207,7 +209,7 @@ def test_a_process_that_is_ended_while_it_waits_for_the_network_is_interrupted_n
 
 
 def test_a_worker_whose_turn_is_up_keeps_a_run_that_waits_for_the_network():
-    small, world = Small(), Small.world
+    small, world = TwoStepRun(), TwoStepRun.world
     gone_until(small, small.clock.now_ms() + 10 * MINUTE_MS)
     turn = Turn(idle_ms=2_000, ends=0)
     small.world = lambda: replace(world(small), turn=turn)  # type: ignore[method-assign]
@@ -215,7 +217,7 @@ def test_a_worker_whose_turn_is_up_keeps_a_run_that_waits_for_the_network():
 
 
 def test_a_network_that_stays_away_ends_the_run_after_twenty_minutes():
-    small = Small(unreadable=unreached())
+    small = TwoStepRun(unreadable=unreached())
     began_ms = small.clock.now_ms()
     assert small.drive().stop_reason is StopReason.FAILED
     assert small.clock.now_ms() - began_ms == 20 * MINUTE_MS
@@ -227,7 +229,7 @@ def test_a_request_that_could_not_leave_is_sent_when_the_network_is_back():
 
 
 def test_a_request_whose_connection_broke_is_looked_for_when_the_network_is_back():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     small.change.answers.append(UnknownOutcome("the connection broke"))
     gone = [unreached()] * 100
@@ -237,7 +239,7 @@ def test_a_request_whose_connection_broke_is_looked_for_when_the_network_is_back
 
 
 def test_a_change_that_must_not_be_repeated_is_a_persons_where_looking_finds_nothing():
-    small = Small()
+    small = TwoStepRun()
     small.approve()
     small.change.answers.append(UnknownOutcome("the connection broke"))
     outcome = small.drive()
@@ -251,9 +253,9 @@ def test_a_403_is_an_answer_where_the_run_changed_no_role():
     assert len(small.change.sent) == 1
 
 
-def changing_roles(*answers: Exception) -> Small:
+def changing_roles(*answers: Exception) -> TwoStepRun:
     spec = replace(SPEC, repeat=Repeat.BY_NAME, changes_roles=True)
-    small = Small(change=Change(spec, answers=list(answers)))
+    small = TwoStepRun(change=Change(spec, answers=list(answers)))
     small.approve()
     return small
 
@@ -273,8 +275,8 @@ def test_what_a_policy_forbids_is_an_answer_even_then(refusal):
 
 
 def undoing(
-    refusal: AzureError, times: int, small: Small | None = None
-) -> tuple[Small, DriverOutcome]:
+    refusal: AzureError, times: int, small: TwoStepRun | None = None
+) -> tuple[TwoStepRun, DriverOutcome]:
     """Roll back a change that may not be undone so many times."""
     small = small or changing(AzureError("400: no", status=400))
     small.drive()
@@ -287,7 +289,7 @@ def undoing(
 
     small.change.looks.clear()
     small.change.before_undo.append(refuse)
-    return small, told(small, "rollback", reason="wrong backup")
+    return small, send_signal(small, "rollback", reason="wrong backup")
 
 
 @pytest.mark.parametrize("refusal", [busy(), unreached()])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 import pytest
-from support.two_step_run import FAN, RUN, SPEC, Change, Small
+from support.two_step_run import FAN_OUT_RUNBOOK, RUN, SPEC, Change, TwoStepRun
 
 from drengine.actions.action import StepContext
 from drengine.common.errors import AzureError, UnknownOutcome
@@ -37,13 +37,15 @@ class Ending(Change):
         return self.reasons.pop() if self.reasons else ""
 
 
-def fan_of(change: Change, *, guard_holds: bool = True) -> Small:
+def fan_of(change: Change, *, guard_holds: bool = True) -> TwoStepRun:
     child = PlanPart("one", CHILD, "0", {}, deferred=("name",))
-    part = PlanPart("fan", FAN, "0", {}, {"things": [{"name": "a"}]}, children={"each": child})
-    return Small(change, guard_holds=guard_holds, part=part)
+    part = PlanPart(
+        "fan", FAN_OUT_RUNBOOK, "0", {}, {"things": [{"name": "a"}]}, children={"each": child}
+    )
+    return TwoStepRun(change, guard_holds=guard_holds, part=part)
 
 
-def skipped(fan: Small) -> list[tuple[str, str]]:
+def skipped(fan: TwoStepRun) -> list[tuple[str, str]]:
     records = fan.store.read(RunId(f"{RUN}/each/a"))
     bodies = [record.body for record in records if record.type is R.STEP_SKIPPED]
     return [(body["step"], body["reason"]) for body in bodies]

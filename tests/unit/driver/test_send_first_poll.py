@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
-from support.two_step_run import SPEC, Change, Small
+from support.two_step_run import SPEC, Change, TwoStepRun
 
 from drengine.actions.action import StepContext
 from drengine.engine.core.commands import StopReason
@@ -34,7 +34,7 @@ def test_an_operation_is_first_checked_after_a_second_or_when_the_service_asks_f
     asked_ms, after_ms
 ):
     change = Long(SPEC, asked_ms=asked_ms)
-    small, checks = Small(change=change), []
+    small, checks = TwoStepRun(change=change), []
 
     async def poll(operation: Operation) -> OperationStatus:
         del operation

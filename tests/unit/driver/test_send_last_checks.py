@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 from support.fake_reads import target
-from support.two_step_run import FAN, ONE, RUN, SPEC, Change, Small, told
+from support.two_step_run import (
+    CHILD_RUNBOOK,
+    FAN_OUT_RUNBOOK,
+    RUN,
+    SPEC,
+    Change,
+    TwoStepRun,
+    send_signal,
+)
 
 from drengine.actions.action import Absent, InProgress, Present, Undecidable
 from drengine.actions.lookup.target import HOLDER_TAG, RUN_TAG
@@ -31,11 +39,13 @@ LOST = UnknownOutcome("the connection broke")
 
 
 @pytest.fixture
-def small() -> Small:
-    return Small()
+def small() -> TwoStepRun:
+    return TwoStepRun()
 
 
-def says(small: Small, kind: str, actor: str = "operator:x", **body: Any) -> Callable[[], None]:
+def says(
+    small: TwoStepRun, kind: str, actor: str = "operator:x", **body: Any
+) -> Callable[[], None]:
     def now() -> None:
         small.store.put_signal(Signal(f"{kind}-s", RUN, kind, actor, body, 0))
 
@@ -103,8 +113,10 @@ def test_a_stop_asked_for_during_the_last_look_stops_the_send(small):
 
 def test_continue_goes_on_with_the_rollback_that_was_paused(small):
     small.approve()
-    assert told(small, "rollback", reason="wrong backup").stop_reason is StopReason.ROLLED_BACK
-    small = Small()
+    assert (
+        send_signal(small, "rollback", reason="wrong backup").stop_reason is StopReason.ROLLED_BACK
+    )
+    small = TwoStepRun()
     small.approve()
     small.change.answers.append(AzureError("400: no", status=400))
     assert small.drive().stop_reason is StopReason.FAILED
@@ -163,7 +175,7 @@ def test_the_next_process_lists_a_run_as_ended_whose_process_died_after_its_last
 # what is known of a request
 
 
-def unknown(small: Small) -> DriverOutcome:
+def unknown(small: TwoStepRun) -> DriverOutcome:
     small.approve()
     small.change.answers.append(LOST)
     outcome = small.drive()
@@ -190,7 +202,7 @@ def test_an_unknown_outcome_offers_no_command_that_rests_on_outdated_checks(smal
 def test_what_a_person_found_and_cannot_be_read_back_is_never_sent_again(small):
     unknown(small)
     small.change.seen.append(block("G2", "not seen yet"))
-    assert told(small, "resolve", found=True).stop_reason is StopReason.FAILED
+    assert send_signal(small, "resolve", found=True).stop_reason is StopReason.FAILED
     assert small.drive().stop_reason is StopReason.UNKNOWN, "absent is a doubt, not a licence"
     assert R.DOUBT_RAISED in small.kinds()
     assert len(small.change.sent) == 1
@@ -200,16 +212,16 @@ def test_what_a_person_found_and_cannot_be_read_back_is_not_left_out_either(smal
     """The word may be wrong and the request on its way: it would act behind what comes next."""
     unknown(small)
     small.change.seen.append(block("G2", "not seen yet"))
-    failed = told(small, "resolve", found=True)
+    failed = send_signal(small, "resolve", found=True)
     assert failed.state.steps["change"].effect is Effect.IN_FLIGHT
-    outcome = told(small, "skip", reason="in a hurry")
+    outcome = send_signal(small, "skip", reason="in a hurry")
     assert outcome.state.steps["change"].status is not S.SKIPPED
     assert R.STEP_SKIPPED not in small.kinds()
 
 
 def test_what_a_person_found_and_is_read_back_is_at_work_no_more(small):
     unknown(small)
-    done = told(small, "resolve", found=True)
+    done = send_signal(small, "resolve", found=True)
     assert done.stop_reason is StopReason.DONE
     assert done.state.steps["change"].effect is Effect.TOOK_EFFECT
 
@@ -218,10 +230,10 @@ def test_what_was_marked_as_done_and_cannot_be_read_back_is_never_sent(small):
     small.approve()
     small.change.seen.append(block("G2", "not seen yet"))
     shown = small.store.put_object(b"a transcript")
-    assert told(small, "mark", evidence=shown).stop_reason is StopReason.FAILED
+    assert send_signal(small, "mark", evidence=shown).stop_reason is StopReason.FAILED
     assert small.drive().stop_reason is StopReason.UNKNOWN
     assert small.change.sent == []
-    outcome = told(small, "mark", "operator:y", evidence=shown)
+    outcome = send_signal(small, "mark", "operator:y", evidence=shown)
     assert outcome.stop_reason is StopReason.DONE, "the second person's word counts there too"
 
 
@@ -229,7 +241,8 @@ def test_after_a_person_said_absent_it_is_looked_at_before_it_is_sent(small):
     unknown(small)
     small.change.found.append(Present({}, "there it is, late"))
     assert (
-        told(small, "resolve", found=False, reason="looked at ten").stop_reason is StopReason.DONE
+        send_signal(small, "resolve", found=False, reason="looked at ten").stop_reason
+        is StopReason.DONE
     )
     assert len(small.change.sent) == 1
 
@@ -239,7 +252,8 @@ def test_a_person_who_looked_too_early_is_not_believed_before_the_quiet_period(s
     opened = small.clock.at_ms
     small.change.found.extend([Absent("not there"), Present({}, "there it is, late")])
     assert (
-        told(small, "resolve", found=False, reason="looked at once").stop_reason is StopReason.DONE
+        send_signal(small, "resolve", found=False, reason="looked at once").stop_reason
+        is StopReason.DONE
     )
     assert len(small.change.sent) == 1
     assert small.change.looks[-1] - opened >= SPEC.quiet_ms
@@ -249,12 +263,13 @@ def test_a_look_that_cannot_tell_does_not_overrule_a_person_who_looked(small):
     unknown(small)
     small.change.found.extend([Undecidable("it cannot be told")] * 2)
     assert (
-        told(small, "resolve", found=False, reason="looked at ten").stop_reason is StopReason.DONE
+        send_signal(small, "resolve", found=False, reason="looked at ten").stop_reason
+        is StopReason.DONE
     )
     assert len(small.change.sent) == 2
 
 
-def refused_once(small: Small, *, times: int = 1) -> None:
+def refused_once(small: TwoStepRun, *, times: int = 1) -> None:
     small.approve()
     small.change.answers.extend([AzureError("400: no", status=400)] * times)
     for _ in range(times):
@@ -269,7 +284,7 @@ UPLOADING = Operation(OperationKind.SD_UPLOAD, "https://x/pending")
 @pytest.mark.parametrize("times", [1, 2])
 @pytest.mark.parametrize("found", [Present({}, "it is"), InProgress(UPLOADING, "it is")])
 def test_what_the_service_refused_and_somebody_else_did_is_for_a_person(repeat, times, found):
-    small = Small(Change(replace(SPEC, repeat=repeat)))
+    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
     refused_once(small, times=times)
     small.change.found.append(found)
     outcome = small.drive()
@@ -282,7 +297,7 @@ def test_what_the_service_refused_and_somebody_else_did_is_for_a_person(repeat, 
 
 @UNNAMED
 def test_what_counts_no_matter_who_did_it_ends_a_step_that_was_refused(repeat):
-    small = Small(Change(replace(SPEC, repeat=repeat)))
+    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
     refused_once(small)
     small.change.found.append(Present({}, "it is not needed any more", by_anyone=True))
     assert small.drive().stop_reason is StopReason.DONE
@@ -291,13 +306,13 @@ def test_what_counts_no_matter_who_did_it_ends_a_step_that_was_refused(repeat):
 
 @UNNAMED
 def test_what_was_refused_after_an_answer_was_lost_may_be_the_lost_ones_effect(repeat):
-    small = Small(Change(replace(SPEC, repeat=repeat)))
+    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
     small.approve()
     small.change.answers.extend([LOST, AzureError("409: it is active", status=409)])
     first = small.drive()
     if first.stop_reason is StopReason.UNKNOWN:
         seq = first.state.steps["change"].unknown_seq
-        first = told(small, "resolve", found=False, unknown_seq=seq)
+        first = send_signal(small, "resolve", found=False, unknown_seq=seq)
     assert first.stop_reason is StopReason.FAILED
     assert len(small.change.sent) == 2
     small.change.found.append(Present({}, "there it is, late"))
@@ -307,7 +322,7 @@ def test_what_was_refused_after_an_answer_was_lost_may_be_the_lost_ones_effect(r
 
 @pytest.mark.parametrize("repeat", [Repeat.BY_NAME, Repeat.HARMLESS])
 def test_what_has_a_name_of_ours_is_found_in_spite_of_a_refusal(repeat):
-    small = Small(Change(replace(SPEC, repeat=repeat)))
+    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
     refused_once(small)
     small.change.found.append(Present({}, "there it is"))
     assert small.drive().stop_reason is StopReason.DONE
@@ -316,12 +331,20 @@ def test_what_has_a_name_of_ours_is_found_in_spite_of_a_refusal(repeat):
 def test_a_word_about_an_earlier_request_says_nothing_of_the_last_one(small):
     first = unknown(small).state.steps["change"].unknown_seq
     small.change.answers.append(LOST)
-    assert told(small, "resolve", found=False, unknown_seq=first).stop_reason is StopReason.UNKNOWN
+    assert (
+        send_signal(small, "resolve", found=False, unknown_seq=first).stop_reason
+        is StopReason.UNKNOWN
+    )
     assert len(small.change.sent) == 2
-    assert told(small, "resolve", found=False, unknown_seq=first).stop_reason is StopReason.UNKNOWN
+    assert (
+        send_signal(small, "resolve", found=False, unknown_seq=first).stop_reason
+        is StopReason.UNKNOWN
+    )
     assert len(small.change.sent) == 2, "the second person looked before the second request"
     now = small.drive().state.steps["change"].unknown_seq
-    assert told(small, "resolve", found=False, unknown_seq=now).stop_reason is StopReason.DONE
+    assert (
+        send_signal(small, "resolve", found=False, unknown_seq=now).stop_reason is StopReason.DONE
+    )
 
 
 def test_what_is_found_at_the_first_look_needs_no_quiet_period(small):
@@ -373,22 +396,22 @@ def test_what_may_still_be_at_work_is_not_left_out(small):
     small.operations = Silent()
     outcome = small.drive()
     assert outcome.state.steps["change"].status is S.FAILED
-    told(small, "skip", reason="in a hurry")
+    send_signal(small, "skip", reason="in a hurry")
     assert R.STEP_SKIPPED not in small.kinds()
 
 
 # children
 
 
-def fan(runbook: str = FAN, child: str = ONE) -> Small:
+def fan(runbook: str = FAN_OUT_RUNBOOK, child: str = CHILD_RUNBOOK) -> TwoStepRun:
     part = PlanPart("one", child, "0", {}, deferred=("name",))
     things = [{"name": name, "id": f"/{name}"} for name in ("a", "b", "c")]
     plan = PlanPart("fan", runbook, "0", {}, {"things": things}, children={"each": part})
-    return Small(part=plan)
+    return TwoStepRun(part=plan)
 
 
 def test_after_a_resume_a_child_that_had_failed_waits_for_the_others():
-    small = fan(FAN.replace("parallel: 2", "parallel: 1"))
+    small = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1"))
     small.change.answers.append(AzureError("400: no", status=400))
     assert small.drive().stop_reason is StopReason.FAILED
     assert small.drive().stop_reason is StopReason.DONE
@@ -399,8 +422,10 @@ def test_after_a_resume_a_child_that_had_failed_waits_for_the_others():
 def test_the_clock_catches_up_at_a_childs_gate_where_nothing_else_is_under_way(
     monkeypatch, parallel, catches_up
 ):
-    asks = ONE.replace("steps:\n", "steps:\n  - {id: ask, gate: {approvals: 1, ask: really}}\n")
-    small = fan(FAN.replace("parallel: 2", f"parallel: {parallel}"), asks)
+    asks = CHILD_RUNBOOK.replace(
+        "steps:\n", "steps:\n  - {id: ask, gate: {approvals: 1, ask: really}}\n"
+    )
+    small = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", f"parallel: {parallel}"), asks)
     world, looks, rests = small.world, [], []
 
     def peek(run: str) -> list[Any]:
@@ -416,7 +441,7 @@ def test_the_clock_catches_up_at_a_childs_gate_where_nothing_else_is_under_way(
     assert bool(rests) is catches_up
 
 
-GATED = FAN.replace(
+GATED = FAN_OUT_RUNBOOK.replace(
     "steps:\n",
     "steps:\n  - id: ask\n    gate: {approvals: 1, ask: really?, facts: [backup]}\n",
 ).replace("    runbook: one\n", "    needs: [ask]\n    runbook: one\n")
@@ -479,7 +504,7 @@ def cancels(family, *names):
 
 
 def test_a_child_that_a_person_gives_up_keeps_no_other_from_its_end():
-    gone = fan(FAN.replace("parallel: 2", "parallel: 1"))
+    gone = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1"))
     gone.change.answers.extend([AzureError("400: no", status=400)])
     assert gone.drive().stop_reason is StopReason.FAILED
     assert gone.change.runs == ["/each/a"]
@@ -501,7 +526,9 @@ def test_a_step_is_not_done_where_all_its_children_were_given_up():
     outcome = gone.drive()
     assert outcome.stop_reason is StopReason.FAILED
     assert outcome.state.steps["each"].error["code"] == "DR-S006"
-    assert told(gone, "skip", step="each", reason="done by hand").stop_reason is StopReason.DONE
+    assert (
+        send_signal(gone, "skip", step="each", reason="done by hand").stop_reason is StopReason.DONE
+    )
 
 
 def test_a_rollback_takes_the_open_children_with_it_and_sends_nothing_new():
@@ -509,7 +536,9 @@ def test_a_rollback_takes_the_open_children_with_it_and_sends_nothing_new():
     family.change.answers.append(AzureError("400: no", status=400))
     assert family.drive().stop_reason is StopReason.FAILED
     sent = list(family.change.runs)
-    assert told(family, "rollback", reason="wrong place").stop_reason is StopReason.ROLLED_BACK
+    assert (
+        send_signal(family, "rollback", reason="wrong place").stop_reason is StopReason.ROLLED_BACK
+    )
     assert family.change.runs == sent
     assert family.change.undone == ["/each/a"], "what finished is not undone"
 
@@ -535,11 +564,11 @@ def test_a_rollback_waits_for_what_is_in_the_air(small):
     assert len(small.change.sent) == 1
 
 
-PLACED = ONE.replace(
+PLACED = CHILD_RUNBOOK.replace(
     "inputs: {name: {type: string}}",
     "inputs: {name: {type: string}, target_hsm: {type: string}, resource_group: {type: string}}",
 )
-TO_PLACED = FAN.replace(
+TO_PLACED = FAN_OUT_RUNBOOK.replace(
     'with: {name: "${thing.name}"}',
     'with: {name: "${thing.name}", target_hsm: target, resource_group: rg}',
 )
@@ -577,7 +606,7 @@ def test_the_quiet_period_after_a_mark_holds_for_every_child():
 # a rollback that is paused, stopped or stuck
 
 
-def failed_family() -> Small:
+def failed_family() -> TwoStepRun:
     family = fan()
     family.change.answers.append(AzureError("400: no", status=400))
     assert family.drive().stop_reason is StopReason.FAILED
@@ -603,7 +632,7 @@ def test_a_rollback_is_not_over_while_a_child_is_open(also):
 
 
 def test_a_rollback_takes_a_child_that_came_to_rest_in_the_same_process():
-    family = fan(FAN.replace("parallel: 2", "parallel: 1"))
+    family = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1"))
     family.change.answers.append(AzureError("400: no", status=400))
     family.change.at_start.append(says(family, "rollback"))
     assert family.drive().stop_reason is StopReason.ROLLED_BACK
@@ -616,11 +645,11 @@ def test_a_rollback_does_not_begin_while_what_was_sent_may_be_at_work(small):
     small.change.answers.append(LOST)
     small.change.found.extend([Absent("not there"), InProgress(OPERATION)])
     assert small.drive().state.steps["change"].status is S.FAILED
-    outcome = told(small, "rollback", reason="wrong backup")
+    outcome = send_signal(small, "rollback", reason="wrong backup")
     assert outcome.stop_reason is StopReason.UNKNOWN, "it is looked for, and a person must say"
     assert small.change.undone == []
     small.change.found.extend([Absent("")] * 2)
-    assert told(small, "resolve", found=False).stop_reason is StopReason.ROLLED_BACK
+    assert send_signal(small, "resolve", found=False).stop_reason is StopReason.ROLLED_BACK
     assert small.change.undone == [""]
 
 
@@ -673,6 +702,6 @@ def test_what_was_marked_as_done_may_still_be_at_work(small):
     small.change.found.extend([Absent("not there"), InProgress(OPERATION)])
     small.drive()
     small.change.seen.append(block("G2", "not seen yet"))
-    told(small, "mark", evidence=small.store.put_object(b"a transcript"))
-    told(small, "skip", reason="in a hurry")
+    send_signal(small, "mark", evidence=small.store.put_object(b"a transcript"))
+    send_signal(small, "skip", reason="in a hurry")
     assert R.STEP_SKIPPED not in small.kinds()

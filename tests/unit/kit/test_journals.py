@@ -11,7 +11,7 @@ from zipfile import ZipFile
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 from drengine.common.errors import (
     DrError,
@@ -55,7 +55,7 @@ def it(tmp_path, monkeypatch):
     for name in ("olga", "otto"):
         save_identity(site.home(name), Identity(name, "p256", "", kits.public_key(name).public))
     with site.open() as kit, site.home().open() as store, ExitStack() as stack:
-        place = Place(store=store, register=kit.content.people.register)
+        place = GatedRun(store=store, register=kit.content.people.register)
         link_to_kit(store, run := place.chain.run, KitLink(kit.address, kit.id))
         store.put_document(run, "approvers", place.register.to_json())
         copy = KitCopy(kit, store, run, kits.signer("olga"))
@@ -133,7 +133,7 @@ def test_the_daily_job_cannot_sign_a_copy(it):
 
 
 def test_a_run_with_other_approvers_is_refused(it):
-    run = Place(Person("eve", "other"), store=it.store, role="other").chain.run
+    run = GatedRun(Person("eve", "other"), store=it.store, role="other").chain.run
     KitCopy(it.kit, it.store, run, kits.signer("olga")).update()
     with pytest.raises(KitRefused, match="approvers"):
         take_over(it)
@@ -155,7 +155,7 @@ def test_a_cancelled_run_is_no_longer_open_once_it_is_copied(it):
 def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(it, tmp_path):
     (tmp_path / "drengine.yaml").write_text("{")
     assert opened(it)[0].kit.id == it.kit.id
-    it.place = Place(role="other")
+    it.place = GatedRun(role="other")
     with pytest.raises(DrError) as refused:
         opened(it)
     assert "--approvers" in refused.value.hint
@@ -164,7 +164,7 @@ def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(it,
 def test_a_missing_secret_of_a_notification_is_only_noted(it):
     address = {"webhook": "http://127.0.0.1:9/", "secret": "env:NOT_SET"}
     it.site.sign_config(notify=(address,))
-    it.place = Place(role="other")
+    it.place = GatedRun(role="other")
     found, start = opened(it)
     assert start.approvers.is_dir()
     assert stored_addresses(it.store, it.place.chain.run) == [address]

@@ -6,8 +6,8 @@ import stat
 from dataclasses import replace
 
 import pytest
+from support import domain_writer
 from support.kits import CONFIG, Site, first_content, with_person
-from unit.ceremony.conftest import load_writer
 
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.common import files
@@ -231,8 +231,9 @@ def test_a_share_that_refuses_to_sync_a_folder_holds_a_kit(folder, monkeypatch, 
 
 
 def test_the_original_domain_file_is_accepted_after_init_read_a_resaved_one(folder):
-    writer = load_writer()
-    original = writer.write_domain([writer.person(number) for number in (1, 2, 3)], 2).data
+    original = domain_writer.write_domain(
+        [domain_writer.person(number) for number in (1, 2, 3)], 2
+    ).data
     (folder / "sd.json").write_bytes(original)
     resaved = f"\ufeff{original.decode().strip()}\n".replace("\n", "\r\n").encode("utf-16-le")
     described = describe_domain(resaved)

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 from support.kit_changes import runbook, sign_as_released, store
 
 from drengine.common.canonical_json import digest
@@ -63,7 +63,7 @@ class OpenRun:
             content = replace(content, people=with_officer(content.people, person))
         self.folder, self.site, self.store = folder, kits.Site(folder, content), store
         (version,) = self.site.chain
-        self.place = Place(
+        self.place = GatedRun(
             store=store, now=version.at_ms, kit_version=version, unverified=unverified
         )
         self.run = self.place.chain.run

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place, StillClock
+from support.gated_run import GatedRun, Person, StillClock
 
 from drengine.common.canonical_json import digest
 from drengine.common.ids import RunId
@@ -43,7 +43,7 @@ DORA = Identity("dora", "p256", "", kits.public_key("dora").public)
 USE_NEWER = f"drengine recover --hsm {NEW}"
 
 
-class Rebuild(Place):
+class Rebuild(GatedRun):
     """Dora's run, at a gate that shows both HSMs."""
 
     def ask(self):
@@ -195,7 +195,7 @@ def test_a_run_that_was_accepted_as_abandoned_is_reported_again_if_it_finishes(s
 def end_recovery(kit, source, target, *, kit_id="", end=R.RUN_FINISHED, **inputs):
     """Store a recovery that has ended in the home of an open kit."""
     inputs |= {"source_hsm": source, "target_hsm": target, "incident_at": ""}
-    first = {**Place().chain.state.first_record, "inputs": inputs}
+    first = {**GatedRun().chain.state.first_record, "inputs": inputs}
     first["actions"] = {"prove": "proof.keys"}
     with kit.home.open() as store:
         number = len(store.runs())

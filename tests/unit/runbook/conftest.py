@@ -94,17 +94,17 @@ def catalogue() -> Catalogue:
 
 
 @pytest.fixture
-def good() -> str:
+def valid_runbook() -> str:
     return RUNBOOK
 
 
 @pytest.fixture
-def load(catalogue: Catalogue) -> Callable[[str], Runbook]:
+def load_yaml(catalogue: Catalogue) -> Callable[[str], Runbook]:
     return lambda text: load_runbook(text, "r.yaml", catalogue)
 
 
 @pytest.fixture
-def problems(catalogue: Catalogue) -> Callable[[str], list[RunbookError]]:
+def find_problems(catalogue: Catalogue) -> Callable[[str], list[RunbookError]]:
     return lambda text: check(text, "r.yaml", catalogue)
 
 

@@ -30,11 +30,11 @@ def read_file(path: str) -> JsonObject:
 
 
 @pytest.fixture
-def declare(load: Load, good: str) -> Callable[[str], Runbook]:
+def declare(load_yaml: Load, valid_runbook: str) -> Callable[[str], Runbook]:
     """Return a runbook with the given inputs (YAML flow mapping body)."""
-    head = good[: good.index("inputs:\n")]
+    head = valid_runbook[: valid_runbook.index("inputs:\n")]
     steps = "steps:\n  - {id: a, action: hsm.look, with: {name: x}}\n"
-    return lambda inputs: load(f"{head}inputs: {{{inputs}}}\n{steps}")
+    return lambda inputs: load_yaml(f"{head}inputs: {{{inputs}}}\n{steps}")
 
 
 def bind(runbook: Runbook, *, lab: bool = False, **given: Json) -> dict[str, Json]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 import pytest
-from support.two_step_run import RUN, SPEC, WHERE, Change, Small
+from support.two_step_run import RUN, SPEC, WHERE, Change, TwoStepRun
 
 from drengine.common.errors import InputError, StoreFailed
 from drengine.engine.state.records import RecordType as R
@@ -136,7 +136,7 @@ class Noting(Change):
 def frozen(value, spec=TYPED):
     """Return a run whose plan has the value, as an earlier version would have accepted it."""
     part = PlanPart("small", runbook(value).replace(", with: {force: false}}", "}"), "0", {})
-    return Small(change=Noting(spec), part=part, specs={SPEC.name: TYPED})
+    return TwoStepRun(change=Noting(spec), part=part, specs={SPEC.name: TYPED})
 
 
 def test_an_action_gets_no_as_false():

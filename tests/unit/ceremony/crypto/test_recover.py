@@ -5,6 +5,7 @@ import os
 from itertools import combinations
 
 import pytest
+from support import domain_writer
 
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import (
@@ -38,9 +39,9 @@ def test_a_key_without_certificate_is_tried_on_every_share(domain, people):
     assert (share.holder, share.x) == (people[2].x5t, 3)
 
 
-def test_a_renewed_certificate_does_not_lock_its_custodian_out(domain, people, writer):
+def test_a_renewed_certificate_does_not_lock_its_custodian_out(domain, people):
     parsed = parse_security_domain(domain.data)
-    renewed = writer.certify(people[1].key, "renewed")
+    renewed = domain_writer.certify(people[1].key, "renewed")
     assert open_share(parsed, renewed.certificate, SoftwareKey(renewed.key)).holder == people[1].x5t
 
 
@@ -62,17 +63,17 @@ def test_a_key_under_another_certificate_is_refused(domain, people):
     assert people[0].x5t in caught.value.message
 
 
-def test_a_damaged_share_is_told_apart_from_a_wrong_key(domain, people, writer):
+def test_a_damaged_share_is_told_apart_from_a_wrong_key(domain, people):
     entry = domain.document["SharedKeys"]["enc_shares"][0]
-    entry["enc_key"] = writer.flip(entry["enc_key"], 3, 5, 1)
+    entry["enc_key"] = domain_writer.flip(entry["enc_key"], 3, 5, 1)
     parsed = parse_security_domain(domain.data)
     with pytest.raises(ShareError, match="does not open although key and certificate are right"):
         open_share(parsed, people[0].certificate, SoftwareKey(people[0].key))
 
 
-def test_a_share_that_is_no_share_is_refused(domain, people, writer):
+def test_a_share_that_is_no_share_is_refused(domain, people):
     entry = domain.document["SharedKeys"]["enc_shares"][0]
-    entry["enc_key"] = writer.seal_rsa(b"hello", people[0].key.public_key())
+    entry["enc_key"] = domain_writer.seal_rsa(b"hello", people[0].key.public_key())
     parsed = parse_security_domain(domain.data)
     with pytest.raises(ShareError, match="5 bytes, not 64"):
         open_share(parsed, people[0].certificate, SoftwareKey(people[0].key))
@@ -80,24 +81,24 @@ def test_a_share_that_is_no_share_is_refused(domain, people, writer):
 
 @pytest.mark.parametrize("segment", [2, 3, 4])
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_a_tampered_part_is_named(domain, people, writer, number, segment):
+def test_a_tampered_part_is_named(domain, people, number, segment):
     entry = domain.document["EncData"]["data"][number]
-    entry["compact_jwe"] = writer.flip(entry["compact_jwe"], segment, 3, 1)
+    entry["compact_jwe"] = domain_writer.flip(entry["compact_jwe"], segment, 3, 1)
     parsed = parse_security_domain(domain.data)
     shares = open_shares(parsed, people[:2])
     with pytest.raises(DomainError, match=f"part '{entry['tag']}'.*tag does not verify"):
         open_domain(parsed, shares)
 
 
-def swap_share(domain, writer, number, words):
+def swap_share(domain, number, words):
     person = domain.people[number]
     entry = domain.document["SharedKeys"]["enc_shares"][number]
-    entry["enc_key"] = writer.seal_rsa(words, person.key.public_key())
+    entry["enc_key"] = domain_writer.seal_rsa(words, person.key.public_key())
 
 
-def test_a_share_of_another_domain_is_named_when_others_suffice(domain, people, writer):
-    other = writer.write_domain(people[:3], 2)
-    swap_share(domain, writer, 1, writer.share_words(other.polynomials, 2))
+def test_a_share_of_another_domain_is_named_when_others_suffice(domain, people):
+    other = domain_writer.write_domain(people[:3], 2)
+    swap_share(domain, 1, domain_writer.share_words(other.polynomials, 2))
     parsed = parse_security_domain(domain.data)
     shares = open_shares(parsed, people[:3])
     with pytest.raises(ShareError, match="is not of this security domain") as caught:
@@ -106,9 +107,9 @@ def test_a_share_of_another_domain_is_named_when_others_suffice(domain, people, 
     assert people[0].x5t not in caught.value.message
 
 
-def test_a_share_of_another_domain_among_just_enough_is_refused_unnamed(domain, people, writer):
-    other = writer.write_domain(people[:3], 2)
-    swap_share(domain, writer, 1, writer.share_words(other.polynomials, 2))
+def test_a_share_of_another_domain_among_just_enough_is_refused_unnamed(domain, people):
+    other = domain_writer.write_domain(people[:3], 2)
+    swap_share(domain, 1, domain_writer.share_words(other.polynomials, 2))
     parsed = parse_security_domain(domain.data)
     shares = open_shares(parsed, people[:2])
     with pytest.raises(QuorumError, match="no 2 of them give a key") as caught:
@@ -116,8 +117,8 @@ def test_a_share_of_another_domain_among_just_enough_is_refused_unnamed(domain, 
     assert "one more custodian" in caught.value.hint
 
 
-def test_two_custodians_with_one_share_are_refused(domain, people, writer):
-    swap_share(domain, writer, 1, writer.share_words(domain.polynomials, 1))
+def test_two_custodians_with_one_share_are_refused(domain, people):
+    swap_share(domain, 1, domain_writer.share_words(domain.polynomials, 1))
     parsed = parse_security_domain(domain.data)
     shares = open_shares(parsed, people[:2])
     with pytest.raises(QuorumError, match="hold the same share"):
@@ -130,20 +131,20 @@ def test_too_few_shares_are_refused(domain, people):
         open_domain(parsed, open_shares(parsed, people[:1]))
 
 
-def test_a_blob_opens_with_the_exchange_key_alone(domain, people, exchange, writer):
+def test_a_blob_opens_with_the_exchange_key_alone(domain, people, exchange_key):
     parsed = parse_security_domain(domain.data)
     parts = open_domain(parsed, open_shares(parsed, people[:2]))
-    blob = make_restore_blob(parts, exchange.certificate, os.urandom)
-    assert writer.open_blob(blob, exchange) == domain.parts
+    blob = make_restore_blob(parts, exchange_key.certificate, os.urandom)
+    assert domain_writer.open_blob(blob, exchange_key) == domain.parts
     seen = inspect_restore_blob(blob)
     assert (seen.exchange_x5t_256, seen.tags, seen.size_bytes) == (
-        exchange.x5t,
+        exchange_key.x5t,
         parsed.tags,
         len(blob),
     )
 
 
-def test_every_byte_of_entropy_comes_from_the_port(domain, people, exchange):
+def test_every_byte_of_entropy_comes_from_the_port(domain, people, exchange_key):
     parsed = parse_security_domain(domain.data)
     parts = open_domain(parsed, open_shares(parsed, people[:2]))
     asked = []
@@ -152,9 +153,9 @@ def test_every_byte_of_entropy_comes_from_the_port(domain, people, exchange):
         asked.append(count)
         return bytes([len(asked)]) * count
 
-    first = json.loads(make_restore_blob(parts, exchange.certificate, entropy))
+    first = json.loads(make_restore_blob(parts, exchange_key.certificate, entropy))
     asked.clear()
-    second = json.loads(make_restore_blob(parts, exchange.certificate, entropy))
+    second = json.loads(make_restore_blob(parts, exchange_key.certificate, entropy))
     assert asked == [32, 16, 16, 16, 64, 16]
     assert first["EncData"] == second["EncData"]
     # OAEP draws its own seed, so the wrapped key alone differs.
@@ -167,22 +168,24 @@ def test_what_is_no_exchange_certificate_is_refused(data):
         load_exchange_certificate(data)
 
 
-def test_an_exchange_key_that_is_short_or_not_rsa_is_refused(writer):
+def test_an_exchange_key_that_is_short_or_not_rsa_is_refused():
     with pytest.raises(InputFileError, match="has 1024 bits; at least 2048"):
-        load_exchange_certificate(writer.person(1, bits=1024).certificate_pem)
+        load_exchange_certificate(domain_writer.person(1, bits=1024).certificate_pem)
     with pytest.raises(InputFileError, match="not an RSA key"):
-        load_exchange_certificate(writer.elliptic_person().certificate_pem)
+        load_exchange_certificate(domain_writer.elliptic_person().certificate_pem)
 
 
-def test_two_certificates_in_one_file_are_ambiguous_and_refused(exchange, people):
-    both = exchange.certificate_pem + people[0].certificate_pem
+def test_two_certificates_in_one_file_are_ambiguous_and_refused(exchange_key, people):
+    both = exchange_key.certificate_pem + people[0].certificate_pem
     with pytest.raises(InputFileError, match="holds 2 certificates"):
         load_exchange_certificate(both)
 
 
-def test_a_der_certificate_with_pem_inside_is_read_as_der(writer, exchange):
-    assert load_exchange_certificate(exchange.der) == exchange.certificate
-    carrier = writer.certify(exchange.key, writer.elliptic_person().certificate_pem.decode()[:60])
+def test_a_der_certificate_with_pem_inside_is_read_as_der(exchange_key):
+    assert load_exchange_certificate(exchange_key.der) == exchange_key.certificate
+    carrier = domain_writer.certify(
+        exchange_key.key, domain_writer.elliptic_person().certificate_pem.decode()[:60]
+    )
     assert b"-----BEGIN CERTIFICATE" in carrier.der
     assert load_exchange_certificate(carrier.der) == carrier.certificate
 
@@ -198,10 +201,10 @@ def test_a_der_certificate_with_pem_inside_is_read_as_der(writer, exchange):
         (("more",), 1),
     ],
 )
-def test_what_is_no_restore_blob_is_refused(domain, people, exchange, path, value):
+def test_what_is_no_restore_blob_is_refused(domain, people, exchange_key, path, value):
     parsed = parse_security_domain(domain.data)
     parts = open_domain(parsed, open_shares(parsed, people[:2]))
-    document = json.loads(make_restore_blob(parts, exchange.certificate, os.urandom))
+    document = json.loads(make_restore_blob(parts, exchange_key.certificate, os.urandom))
     *way, last = path
     place = document
     for step in way:

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support import domain_writer
 
 from drengine.ceremony.documents.domain import MAX_DOMAIN_BYTES, parse_security_domain
 from drengine.common.errors import DomainError
@@ -70,10 +71,10 @@ def test_a_part_under_another_tag_is_refused(domain):
     assert "names the key 'hsm_backup', not 'base_enclave_backup'" in refused(domain.document)
 
 
-def test_a_cut_tag_is_refused_before_any_key_is_near(domain, writer):
+def test_a_cut_tag_is_refused_before_any_key_is_near(domain):
     entry = domain.document["EncData"]["data"][0]
     head, _, tag = entry["compact_jwe"].rpartition(".")
-    entry["compact_jwe"] = f"{head}.{writer.b64(writer.unb64(tag)[:31])}"
+    entry["compact_jwe"] = f"{head}.{domain_writer.b64(domain_writer.unb64(tag)[:31])}"
     assert "part 'hsm_backup': its authentication tag has 31 bytes" in refused(domain.document)
 
 
@@ -133,6 +134,8 @@ def test_a_repeated_member_is_refused(domain):
         parse_security_domain(data)
 
 
-def test_a_part_of_unknown_tag_is_kept(writer, people):
-    domain = writer.write_domain(people[:3], 2, parts={**writer.PARTS, "later_part": b"new"})
+def test_a_part_of_unknown_tag_is_kept(people):
+    domain = domain_writer.write_domain(
+        people[:3], 2, parts={**domain_writer.PARTS, "later_part": b"new"}
+    )
     assert parse_security_domain(domain.data).tags[-1] == "later_part"

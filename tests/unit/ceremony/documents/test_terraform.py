@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from support import domain_writer
 
 from drengine.ceremony.domain_file import domain_reference, read_domain_file
 from drengine.cli.ceremony import ceremony
@@ -59,8 +60,8 @@ def text(domain):
 
 
 @pytest.fixture
-def other(writer, people):
-    return writer.write_domain(people[:3], 2).data.decode()
+def other(people):
+    return domain_writer.write_domain(people[:3], 2).data.decode()
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])

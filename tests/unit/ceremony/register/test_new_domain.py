@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+from support import domain_writer
 
 from drengine.common.errors import UsageError
 from drengine.estate.differences.replacement import ReplacementHsm
@@ -24,8 +25,8 @@ def test_the_old_domain_is_refused_in_another_format_even_if_it_is_confirmed(dom
         require(text.encode(), recorded_domain=domain.data, is_new_domain=True)
 
 
-def test_another_domain_of_the_same_custodians_needs_no_confirmation(domain, writer, people):
-    require(writer.write_domain(people[:3], 2).data, recorded_domain=domain.data)
+def test_another_domain_of_the_same_custodians_needs_no_confirmation(domain, people):
+    require(domain_writer.write_domain(people[:3], 2).data, recorded_domain=domain.data)
 
 
 def test_a_domain_that_cannot_be_compared_must_be_confirmed(domain):

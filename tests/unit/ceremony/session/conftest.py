@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
 import re
 import signal
 import subprocess
-import sys
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
@@ -21,14 +20,9 @@ ROOT = Path(__file__).parents[4]
 NAMES = ["Ada", "Ben", "Cleo", "Dora"]
 
 
-def load_writer():
-    name = "ceremony_domain_writer"
-    if name not in sys.modules:
-        place = Path(__file__).parents[1] / "domain_writer.py"
-        spec = importlib.util.spec_from_file_location(name, place)
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        spec.loader.exec_module(sys.modules[name])
-    return sys.modules[name]
+class KeyPair(NamedTuple):
+    private: rsa.RSAPrivateKey
+    public_der: bytes
 
 
 @dataclass
@@ -62,7 +56,7 @@ class Ceremony:
             **options,
         )
 
-    def open(self, *words, domain="sd.json", exchange="exchange.cer", session="session"):
+    def open(self, *words, domain="sd.json", exchange_key="exchange.cer", session="session"):
         # Where the tests run, swap may be active and memory not to be locked.
         words = (*words, "--accept-swap") if "incident" in words else words
         if "incident" in words and "--register" not in words:
@@ -73,7 +67,7 @@ class Ceremony:
             [
                 *launcher.command("ceremony", "open"),
                 *("--session", self.folder / session, "--sd-file", self.folder / domain),
-                *("--exchange-cert", self.folder / exchange, "--target", "contoso-dr"),
+                *("--exchange-cert", self.folder / exchange_key, "--target", "contoso-dr"),
                 *("--combiner", "Olga", "--purpose", "drill 7", *words),
             ],
             env=self.environment,
@@ -138,16 +132,11 @@ class Ceremony:
             self.running.communicate(timeout=20)
 
 
-@pytest.fixture(scope="session")
-def writer():
-    return load_writer()
-
-
 @pytest.fixture
-def ceremony(tmp_path, domain, exchange, key_folder):
+def ceremony(tmp_path, domain, exchange_key, key_folder):
     """Files of a 2-of-3 domain; nothing is open yet."""
     (tmp_path / "sd.json").write_bytes(domain.data)
-    (tmp_path / "exchange.cer").write_bytes(exchange.certificate_pem)
+    (tmp_path / "exchange.cer").write_bytes(exchange_key.certificate_pem)
     assert key_folder.parent == tmp_path
     environment = {
         "PATH": os.environ["PATH"],
@@ -161,13 +150,13 @@ def ceremony(tmp_path, domain, exchange, key_folder):
 
 
 @pytest.fixture
-def opened(ceremony):
+def open_ceremony(ceremony):
     """An open drill."""
     return ceremony.open("--class", "drill")
 
 
 @pytest.fixture(scope="session")
-def plain():
+def strip_colours():
     """A reader of error output: no colours, one line."""
     return lambda data: re.sub(r"\x1b\[[0-9;]*m", "", data.decode())
 
@@ -176,4 +165,6 @@ def plain():
 def one_time_key():
     """A ceremony's key pair, the public half as DER: making one takes longer than most tests."""
     key = rsa.generate_private_key(65537, 3072)
-    return key, key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return KeyPair(
+        key, key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    )

@@ -15,8 +15,10 @@ NAMES = {1: "Ada", 2: "Ben", 3: "Cleo"}
 
 
 @pytest.fixture
-def hall(tmp_path, domain, exchange, one_time_key):
-    return Hall(tmp_path / "session", domain, exchange, Key(*one_time_key), enrolled=NAMES).open()
+def hall(tmp_path, domain, exchange_key, one_time_key):
+    return Hall(
+        tmp_path / "session", domain, exchange_key, Key(*one_time_key), enrolled=NAMES
+    ).open()
 
 
 def signed(hall, number, **options):

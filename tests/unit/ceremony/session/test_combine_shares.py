@@ -8,6 +8,7 @@ import os
 
 import pytest
 from campaigns.ceremony_damage.mutations import Scene, campaign, readers
+from support import domain_writer
 
 from drengine.ceremony.crypto.sealed_shares import seal_share
 from drengine.ceremony.crypto.shamir import ShamirShare
@@ -28,19 +29,19 @@ NOW = 1_790_000_000_000
 class Room:
     """Everything of a ceremony in one process, so that single bytes can be turned."""
 
-    def __init__(self, domain, exchange, one_time_key, folder):
+    def __init__(self, domain, exchange_key, one_time_key, folder):
         self.domain, self.exchange, self.key, self.folder = (
             domain,
-            exchange,
-            one_time_key[0],
+            exchange_key,
+            one_time_key.private,
             folder,
         )
         self.request = make_request(
             Occasion("drill", "p", "t", "Olga", (), 3_600_000),
             domain=domain.data,
-            exchange_certificate=exchange.certificate_pem,
+            exchange_certificate=exchange_key.certificate_pem,
             register=CustodianRegister(),
-            combiner_key=one_time_key[1],
+            combiner_key=one_time_key.public_der,
             combiner_signs=bytes(32),
             host="host 1",
             now_ms=NOW,
@@ -84,15 +85,15 @@ class Room:
 
 
 @pytest.fixture
-def room(domain, exchange, one_time_key, key_folder):
-    return Room(domain, exchange, one_time_key, key_folder)
+def room(domain, exchange_key, one_time_key, key_folder):
+    return Room(domain, exchange_key, one_time_key, key_folder)
 
 
-def test_every_quorum_gives_the_same_domain(room, writer):
+def test_every_quorum_gives_the_same_domain(room):
     shares = {number: room.share(number) for number in (1, 2, 3)}
     for chosen in ((1, 2), (1, 3), (2, 3), (3, 1), (1, 2, 3)):
         blob = room.join(*(shares[number] for number in chosen))
-        assert writer.open_blob(blob, room.exchange) == room.domain.parts
+        assert domain_writer.open_blob(blob, room.exchange) == room.domain.parts
 
 
 def test_a_lying_share_with_exactly_m_is_noticed(room):
@@ -100,14 +101,14 @@ def test_a_lying_share_with_exactly_m_is_noticed(room):
         room.join(room.lie(room.share(1)), room.share(2))
 
 
-def test_a_lying_share_with_one_more_is_named_and_left_out(room, writer):
+def test_a_lying_share_with_one_more_is_named_and_left_out(room):
     answer = room.answer(room.lie(room.share(1)), room.share(2), room.share(3))
     people = room.domain.people
     assert list(answer["misfits"]) == [people[0].x5t]
     assert "Custodian 1 (" in answer["misfits"][people[0].x5t]
     assert answer["custodians"] == [people[1].x5t, people[2].x5t]
     blob = decode_base64(answer["blob"])
-    assert writer.open_blob(blob, room.exchange) == room.domain.parts
+    assert domain_writer.open_blob(blob, room.exchange) == room.domain.parts
 
 
 def test_an_expired_request_is_refused(room):
@@ -121,8 +122,8 @@ def test_another_exchange_certificate_is_refused(room, people):
         room.join(room.share(1), room.share(2), exchange_certificate=people[3].certificate_pem)
 
 
-def test_another_domain_is_refused(room, writer, people):
-    other = writer.write_domain(people[:3], 2)
+def test_another_domain_is_refused(room, people):
+    other = domain_writer.write_domain(people[:3], 2)
     with pytest.raises(DrError, match="is not the one that the request names"):
         room.join(room.share(1), room.share(2), domain=other.data)
 
@@ -158,7 +159,7 @@ def test_no_changed_byte_of_request_share_or_domain_gives_a_wrong_blob(scene):
 
 
 def test_the_campaign_would_see_a_wrong_blob_and_a_foreign_error(scene, monkeypatch):
-    other = scene.writer.write_domain(scene.people, 2, dict.fromkeys(scene.domain.parts, b"?"))
+    other = domain_writer.write_domain(scene.people, 2, dict.fromkeys(scene.domain.parts, b"?"))
 
     def careless(data):
         if data[0] != 0x7B:

@@ -18,8 +18,10 @@ from drengine.host import identity
 
 
 @pytest.fixture
-def hall(tmp_path, domain, exchange, one_time_key):
-    return Hall(*(tmp_path / "session", domain, exchange, Key(*one_time_key)), enrolled={1: "Ada"})
+def hall(tmp_path, domain, exchange_key, one_time_key):
+    return Hall(
+        *(tmp_path / "session", domain, exchange_key, Key(*one_time_key)), enrolled={1: "Ada"}
+    )
 
 
 def write_key(path, key):

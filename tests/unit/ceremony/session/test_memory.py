@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from support import domain_writer
 from support.memory_search import inverted
 
 from drengine.ceremony.documents.register import CustodianRegister
@@ -63,12 +64,12 @@ print(json.dumps(count(sys.stdin.readline())))
 """
 
 
-def order_of(folder, domain, exchange, public):
+def order_of(folder, domain, exchange_key, public):
     """An attempt by custodians 1 and 2, sealed to a combiner's public key."""
     request = make_request(
         Occasion("drill", "probe", "target", "Olga", (), 3_600_000),
         domain=domain.data,
-        exchange_certificate=exchange.certificate_pem,
+        exchange_certificate=exchange_key.certificate_pem,
         register=CustodianRegister(),
         combiner_key=public,
         combiner_signs=bytes(32),
@@ -81,7 +82,7 @@ def order_of(folder, domain, exchange, public):
         key = KeySource(folder / "keys" / f"{number}.key")
         words = (None, f"custodian {number}", "host 2", NOW, "0", "0" * 64)
         shares.append(contribute(ContributeOrder(request, domain.data, key, *words)).to_bytes())
-    return CombineSharesOrder(request, domain.data, exchange.certificate_pem, shares, NOW)
+    return CombineSharesOrder(request, domain.data, exchange_key.certificate_pem, shares, NOW)
 
 
 def copies(probe, folder, needles, *, orders=None, planted=()):
@@ -102,12 +103,12 @@ def copies(probe, folder, needles, *, orders=None, planted=()):
 
 
 @pytest.fixture(params=["one machine", "contributions"])
-def count(request, tmp_path, domain, exchange, ceremony_files):
+def count(request, tmp_path, domain, exchange_key, ceremony_files):
     """Counts needles in the parent of each of the two ways to a blob."""
     from drengine.ceremony.documents.encoding import decode_base64
 
     def orders(public):
-        return order_of(ceremony_files, domain, exchange, decode_base64(public))
+        return order_of(ceremony_files, domain, exchange_key, decode_base64(public))
 
     def run(needles, planted=()):
         apart = request.param == "contributions"
@@ -119,14 +120,14 @@ def count(request, tmp_path, domain, exchange, ceremony_files):
     return run
 
 
-def secrets_of(domain, writer):
-    shares = [writer.share_words(domain.polynomials, x) for x in (1, 2)]
+def secrets_of(domain):
+    shares = [domain_writer.share_words(domain.polynomials, x) for x in (1, 2)]
     return [domain.master, *shares, *(part[:32] for part in domain.parts.values())]
 
 
-def test_the_parent_of_combining_keeps_no_copy_of_key_share_or_part(count, domain, writer):
+def test_the_parent_of_combining_keeps_no_copy_of_key_share_or_part(count, domain):
     """A random needle says how many copies the search itself makes; a secret has no more."""
-    *found, control = count([*secrets_of(domain, writer), secrets.token_bytes(32)])
+    *found, control = count([*secrets_of(domain), secrets.token_bytes(32)])
     assert found == [control] * len(found)
 
 
@@ -183,7 +184,7 @@ def test_a_crash_of_the_child_that_opens_keys_leaves_no_core_file(
 
 
 def test_a_crash_of_the_child_that_joins_shares_leaves_no_core_file(
-    cores, ceremony_files, domain, exchange
+    cores, ceremony_files, domain, exchange_key
 ):
     from cryptography.hazmat.primitives import serialization as form
     from cryptography.hazmat.primitives.asymmetric import rsa
@@ -193,7 +194,7 @@ def test_a_crash_of_the_child_that_joins_shares_leaves_no_core_file(
         form.Encoding.DER, form.PublicFormat.SubjectPublicKeyInfo
     )
     private = key.private_bytes(form.Encoding.DER, form.PrivateFormat.PKCS8, form.NoEncryption())
-    order = order_of(ceremony_files, domain, exchange, public)
+    order = order_of(ceremony_files, domain, exchange_key, public)
     complete = write_order(replace(order, key=private))
     with pytest.raises(CeremonyError, match="was ended by SIGSEGV"):
         spawn.ask_child(crashing("combine_shares"), complete)

@@ -32,13 +32,13 @@ def keys():
 
 
 @pytest.fixture
-def make(domain, exchange, one_time):
+def make(domain, exchange_key, one_time):
     def asked(register=None, run_class="drill", *, host="host 1", **occasion):
         given = {"combiner": "Olga", "witnesses": ("Wanda",), "purpose": "p", **occasion}
         return make_request(
             Occasion(run_class, target="t", valid_ms=3_600_000, **given),
             domain=domain.data,
-            exchange_certificate=exchange.certificate_pem,
+            exchange_certificate=exchange_key.certificate_pem,
             register=CustodianRegister() if register is None else register,
             combiner_key=one_time,
             combiner_signs=bytes(32),

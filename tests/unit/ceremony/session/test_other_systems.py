@@ -49,15 +49,17 @@ def test_combining_is_refused_before_any_option_is_asked_for(capsys, command):
 
 
 @pytest.mark.slow
-def test_the_transcript_names_the_custodian_whose_machine_lacked_protections(opened, monkeypatch):
+def test_the_transcript_names_the_custodian_whose_machine_lacked_protections(
+    open_ceremony, monkeypatch
+):
     start = spawn.start_line("drengine.ceremony.workers.contribute").removesuffix("main()")
     monkeypatch.setattr(spawn, "start_line", lambda *_: start + AS_ON_WINDOWS)
     monkeypatch.setattr(spawn, "IS_WINDOWS", True)
-    monkeypatch.chdir(opened.folder)
+    monkeypatch.chdir(open_ceremony.folder)
     words = "ceremony contribute --request session/request.json --sd-file sd.json --key keys/1.key"
-    assert run([*words.split(), "--name", "Ada", "--code", opened.code(), "--out", "a"]) == 0
-    assert opened.combine("--contribution", "a", *opened.shares(2)).returncode == 0
-    proven = verify_transcript(opened.transcript.read_bytes())
+    assert run([*words.split(), "--name", "Ada", "--code", open_ceremony.code(), "--out", "a"]) == 0
+    assert open_ceremony.combine("--contribution", "a", *open_ceremony.shares(2)).returncode == 0
+    proven = verify_transcript(open_ceremony.transcript.read_bytes())
     gaps = proven.attestations[0].statement.gaps
     (remark,) = (text for text in proven.remarks if "debuggers" in text)
     assert remark.endswith(f"Ada reported: {gaps}")

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import launcher
+from support import domain_writer, launcher
 from support.memory_search import inverted
 
 ROOT = Path(__file__).parents[4]
@@ -43,25 +43,31 @@ def traced(ceremony, trace, *words):
 
 
 @needs_strace
-def test_contribute_opens_one_key_and_combine_none(opened):
-    trace = opened.folder / "trace"
-    out = opened.folder / "share.json"
+def test_contribute_opens_one_key_and_combine_none(open_ceremony):
+    trace = open_ceremony.folder / "trace"
+    out = open_ceremony.folder / "share.json"
     traced(
-        opened,
+        open_ceremony,
         trace,
-        *("contribute", "--request", opened.request, "--sd-file", opened.folder / "sd.json"),
-        *("--name", "Ada", "--code", opened.code(), "--out", out),
-        *("--key", opened.folder / "keys" / "1.key"),
+        *(
+            "contribute",
+            "--request",
+            open_ceremony.request,
+            "--sd-file",
+            open_ceremony.folder / "sd.json",
+        ),
+        *("--name", "Ada", "--code", open_ceremony.code(), "--out", out),
+        *("--key", open_ceremony.folder / "keys" / "1.key"),
     )
-    assert keys_opened(trace, opened.folder) == {"1.key"}
-    shares = opened.shares(2)
-    words = ("--contribution", out, *shares, "--out", opened.folder / "blob.json")
-    traced(opened, trace, "combine", "--session", opened.session, *words)
-    assert keys_opened(trace, opened.folder) == set()
+    assert keys_opened(trace, open_ceremony.folder) == {"1.key"}
+    shares = open_ceremony.shares(2)
+    words = ("--contribution", out, *shares, "--out", open_ceremony.folder / "blob.json")
+    traced(open_ceremony, trace, "combine", "--session", open_ceremony.session, *words)
+    assert keys_opened(trace, open_ceremony.folder) == set()
 
 
 @needs_strace
-def test_the_session_its_keeper_and_its_children_open_no_key(ceremony, plain):
+def test_the_session_its_keeper_and_its_children_open_no_key(ceremony, strip_colours):
     trace = ceremony.folder / "trace"
     wrapped = ["strace", "-f", "-qq", "-e", "trace=open,openat", "-o", str(trace)]
     running = subprocess.Popen(
@@ -81,7 +87,7 @@ def test_the_session_its_keeper_and_its_children_open_no_key(ceremony, plain):
         if line.startswith(b"Then:"):
             break
     made = ceremony.combine(*ceremony.shares(1, 2))
-    assert made.returncode == 0, plain(made.stderr)
+    assert made.returncode == 0, strip_colours(made.stderr)
     running.communicate(timeout=30)
     assert keys_opened(trace, ceremony.folder) == set()
     # The one-time key touched no disk either: nothing was written but these.
@@ -104,23 +110,23 @@ def forms_of(secret):
 
 
 @pytest.mark.slow
-def test_no_secret_stands_in_any_file_or_output(opened, domain, writer):
+def test_no_secret_stands_in_any_file_or_output(open_ceremony, domain):
     """Canaries: master key, shares, plain parts, a passphrase."""
-    words = [domain.master, *(writer.share_words(domain.polynomials, x) for x in (1, 2, 3))]
+    words = [domain.master, *(domain_writer.share_words(domain.polynomials, x) for x in (1, 2, 3))]
     canaries = {form for word in words for form in forms_of(word)}
     canaries |= {part[:32] for part in domain.parts.values()}
     canaries.add(b"canary-passphrase")
-    key = opened.folder / "keys" / "1.key"
+    key = open_ceremony.folder / "keys" / "1.key"
     key.write_bytes(domain.people[0].key_pem(b"canary-passphrase"))
-    one, out = opened.contribute(1, secret=b"canary-passphrase\n")
+    one, out = open_ceremony.contribute(1, secret=b"canary-passphrase\n")
     assert one.returncode == 0
-    two, other = opened.contribute(2)
-    made = opened.combine("--contribution", out, "--contribution", other)
+    two, other = open_ceremony.contribute(2)
+    made = open_ceremony.combine("--contribution", out, "--contribution", other)
     assert made.returncode == 0
-    said, told = opened.running.communicate(timeout=20)
+    said, told = open_ceremony.running.communicate(timeout=20)
     texts = [one.stdout, one.stderr, two.stderr, made.stdout, made.stderr, said, told]
-    texts += ["".join(opened.printed).encode()]
-    for path in opened.folder.rglob("*"):
+    texts += ["".join(open_ceremony.printed).encode()]
+    for path in open_ceremony.folder.rglob("*"):
         if path.is_file() and path.suffix != ".key":
             texts.append(path.read_bytes())
     hits = [form[:12] for text in texts for form in canaries if form in text]
@@ -146,14 +152,14 @@ print(json.dumps(count(sys.stdin.read())))
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_the_parent_keeps_no_copy_of_the_share(opened, domain, writer):
+def test_the_parent_keeps_no_copy_of_the_share(open_ceremony, domain):
     """Needles cross inverted, and only one live object holds each: the count must be that one."""
-    share = writer.share_words(domain.polynomials, 1)
-    request = json.loads(opened.request.read_bytes())
+    share = domain_writer.share_words(domain.polynomials, 1)
+    request = json.loads(open_ceremony.request.read_bytes())
     # Two needles: the share, and a control that is nowhere else either.
     control = secrets.token_bytes(64)
     done = subprocess.run(
-        [sys.executable, "-c", PROBE, ROOT, opened.folder, str(request["opened_ms"] + 1000)],
+        [sys.executable, "-c", PROBE, ROOT, open_ceremony.folder, str(request["opened_ms"] + 1000)],
         input=inverted((share, control)),
         capture_output=True,
         text=True,

@@ -7,6 +7,7 @@ import hashlib
 import json
 
 import pytest
+from support import domain_writer
 from support.kits import public_key
 
 from drengine.ceremony.crypto.certificates import load_certificate
@@ -68,7 +69,7 @@ def test_a_custodians_certificate_is_refused_as_the_exchange_certificate(domain)
 
 
 @pytest.mark.slow
-def test_a_ceremony_with_the_register_opens_the_domain(ceremony, domain, exchange, writer):
+def test_a_ceremony_with_the_register_opens_the_domain(ceremony, domain, exchange_key):
     register = ("--register", ceremony.folder / "register")
     for number, name in ((1, "Ada"), (2, "Ben")):
         enrolled = ceremony.command(
@@ -85,5 +86,8 @@ def test_a_ceremony_with_the_register_opens_the_domain(ceremony, domain, exchang
         _, share = ceremony.contribute(number, "--signing-key", ceremony.folder / f"s{number}.key")
         shares += ["--contribution", share]
     assert ceremony.combine(*shares).returncode == 0
-    assert writer.open_blob((ceremony.folder / "blob.json").read_bytes(), exchange) == domain.parts
+    assert (
+        domain_writer.open_blob((ceremony.folder / "blob.json").read_bytes(), exchange_key)
+        == domain.parts
+    )
     assert ceremony.command("verify", ceremony.transcript, *register).returncode == 0

@@ -6,6 +6,7 @@ import json
 
 import pytest
 from click.testing import CliRunner
+from support import domain_writer
 
 from drengine.ceremony.register.new_domain import check_custodians, check_people, look_up_custodians
 from drengine.ceremony.register.readiness import judge_readiness
@@ -98,7 +99,7 @@ def test_the_duty_must_be_acknowledged(ceremony):
     assert not (ceremony.folder / "register").exists()
 
 
-def test_enroll_makes_keys_that_contribute_signed(ceremony, writer, exchange, plain):
+def test_enroll_makes_keys_that_contribute_signed(ceremony, exchange_key, strip_colours):
     """From nothing: three custodians make keys, a domain is wrapped for them, two open it."""
     from cryptography import x509
 
@@ -109,12 +110,12 @@ def test_enroll_makes_keys_that_contribute_signed(ceremony, writer, exchange, pl
             *("enroll", "--name", f"Maker {number}", *PERSON, "--without-passphrase"),
             *("--register", ceremony.folder / "register", "--new-keys", home),
         )
-        assert made.returncode == 0, plain(made.stderr)
+        assert made.returncode == 0, strip_colours(made.stderr)
         assert (home / "custodian.key").stat().st_mode & 0o777 == 0o600
         certificate = x509.load_pem_x509_certificate((home / "custodian.cer").read_bytes())
-        people.append(writer.Person(certificate, certificate))
+        people.append(domain_writer.Person(certificate, certificate))
         people[-1].key = type("Public", (), {"public_key": certificate.public_key})()
-    domain = writer.write_domain(people, 2)
+    domain = domain_writer.write_domain(people, 2)
     (ceremony.folder / "sd.json").write_bytes(domain.data)
     ceremony.open("--class", "drill", "--register", ceremony.folder / "register")
     shares = []
@@ -126,17 +127,17 @@ def test_enroll_makes_keys_that_contribute_signed(ceremony, writer, exchange, pl
             out=home / "unsigned.json",
         )
         assert unsigned.returncode == 15
-        assert "is enrolled with a signing key" in plain(unsigned.stderr)
+        assert "is enrolled with a signing key" in strip_colours(unsigned.stderr)
         signed, out = ceremony.contribute(
             number,
             *("--name", f"Maker {number}", "--key", home / "custodian.key"),
             *("--signing-key", home / "signing.key"),
         )
-        assert signed.returncode == 0, plain(signed.stderr)
+        assert signed.returncode == 0, strip_colours(signed.stderr)
         shares += ["--contribution", out]
     assert ceremony.combine(*shares).returncode == 0
     blob = (ceremony.folder / "blob.json").read_bytes()
-    assert writer.open_blob(blob, exchange) == domain.parts
+    assert domain_writer.open_blob(blob, exchange_key) == domain.parts
     shown = ceremony.command(
         *("verify", ceremony.transcript, "--blob", ceremony.folder / "blob.json"),
         *("--register", ceremony.folder / "register", "-o", "json"),
@@ -198,8 +199,8 @@ def test_a_domain_is_not_made_for_one_person_with_two_shares(ceremony, domain):
     check_people(look_up_custodians(None, chosen, latest))
 
 
-def test_without_a_register_the_names_in_the_certificates_tell_who_is_one_person(writer, people):
+def test_without_a_register_the_names_in_the_certificates_tell_who_is_one_person(people):
     named = zip(people, ("Ada", "Ada", "Ben"), strict=False)
-    certificates = [writer.certify(one.key, name).certificate_pem for one, name in named]
+    certificates = [domain_writer.certify(one.key, name).certificate_pem for one, name in named]
     with pytest.raises(QuorumError, match="CN=Ada"):
         check_custodians(certificates, 2)

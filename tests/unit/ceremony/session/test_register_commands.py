@@ -53,11 +53,13 @@ def enrolled(ceremony):
     return ceremony
 
 
-def test_another_signing_key_is_refused_without_the_old_one_before_it_is_made(enrolled, plain):
+def test_another_signing_key_is_refused_without_the_old_one_before_it_is_made(
+    enrolled, strip_colours
+):
     before, new = documents(enrolled), enrolled.folder / "new.key"
     refused = enroll(enrolled, 1, "--new-signing-key", new)
     assert refused.returncode == 15
-    assert "--old-signing-key" in plain(refused.stderr)
+    assert "--old-signing-key" in strip_colours(refused.stderr)
     assert not new.exists()
     assert documents(enrolled) == before
     other = enroll(
@@ -66,7 +68,7 @@ def test_another_signing_key_is_refused_without_the_old_one_before_it_is_made(en
         *("--new-signing-key", new, "--old-signing-key", enrolled.folder / "s2.key"),
     )
     assert other.returncode == 15
-    assert "that key has not signed for this one" in plain(other.stderr)
+    assert "that key has not signed for this one" in strip_colours(other.stderr)
     assert not new.exists(), "nothing was written, it says"
     assert documents(enrolled) == before
     stranger = enroll(
@@ -74,19 +76,19 @@ def test_another_signing_key_is_refused_without_the_old_one_before_it_is_made(en
         3,
         *("--new-signing-key", new, "--old-signing-key", enrolled.folder / "s2.key"),
     )
-    assert "so no signing key is replaced" in plain(stranger.stderr)
+    assert "so no signing key is replaced" in strip_colours(stranger.stderr)
     (enrolled.folder / "keys" / "3.cer").unlink()
     nameless = enroll(enrolled, 3, "--new-signing-key", new)
-    assert "no key was created" in plain(nameless.stderr)
+    assert "no key was created" in strip_colours(nameless.stderr)
     assert not new.exists()
     moved = enroll(enrolled, 1, "--signing-key", enrolled.folder / "s1.key")
-    assert moved.returncode == 0, plain(moved.stderr)
+    assert moved.returncode == 0, strip_colours(moved.stderr)
 
 
 @pytest.mark.parametrize("suffix", [".pem", ".pfx"])
 @pytest.mark.tools("openssl")
 def test_the_command_of_the_hint_takes_the_certificate_out_of_a_vaults_file(
-    ceremony, plain, suffix
+    ceremony, strip_colours, suffix
 ):
     keys = ceremony.folder / "keys"
     key, cert, vault = keys / "1.key", keys / "1.cer", keys / f"of the vault{suffix}"
@@ -97,21 +99,21 @@ def test_the_command_of_the_hint_takes_the_certificate_out_of_a_vaults_file(
         subprocess.run([*made, "-out", vault], check=True)
     vault.chmod(0o600)
     given = ("--key", vault, "--new-signing-key", ceremony.folder / "s1.key")
-    told = plain(enroll(ceremony, 1, *given).stderr)
+    told = strip_colours(enroll(ceremony, 1, *given).stderr)
     hint = " ".join(told.partition("Take it out first: ")[2].split("DR-")[0].split())
     more = " -passin pass:" if suffix == ".pfx" else ""
     subprocess.run(hint + more, shell=True, check=True, capture_output=True)  # noqa: S602 - as told
     enrolled = enroll(ceremony, 1, *given)
-    assert enrolled.returncode == 0, plain(enrolled.stderr)
+    assert enrolled.returncode == 0, strip_colours(enrolled.stderr)
 
 
-def test_a_good_transcript_holds_after_a_new_signing_key(enrolled, plain):
+def test_a_good_transcript_holds_after_a_new_signing_key(enrolled, strip_colours):
     """The proof of the review: verify kept one key a certificate, the last by file name."""
     enrolled.open("--class", "drill", "--register", enrolled.folder / "register")
     shares = []
     for number in (1, 2):
         made, out = enrolled.contribute(number, "--signing-key", enrolled.folder / f"s{number}.key")
-        assert made.returncode == 0, plain(made.stderr)
+        assert made.returncode == 0, strip_colours(made.stderr)
         shares += ["--contribution", out]
     assert enrolled.combine(*shares).returncode == 0
     verify = ("verify", enrolled.transcript, "--register", enrolled.folder / "register")
@@ -122,15 +124,15 @@ def test_a_good_transcript_holds_after_a_new_signing_key(enrolled, plain):
         *("--new-signing-key", enrolled.folder / "new.key"),
         *("--old-signing-key", enrolled.folder / "s1.key"),
     )
-    assert renewed.returncode == 0, plain(renewed.stderr)
+    assert renewed.returncode == 0, strip_colours(renewed.stderr)
     again = enrolled.command(*verify)
-    assert again.returncode == 0, plain(again.stderr)
+    assert again.returncode == 0, strip_colours(again.stderr)
     nobody = enrolled.command("verify", enrolled.transcript, "--register", enrolled.folder)
     assert nobody.returncode == InputFileError.exit_code
-    assert f"Entries are in {enrolled.folder / 'register'}" in plain(nobody.stderr)
+    assert f"Entries are in {enrolled.folder / 'register'}" in strip_colours(nobody.stderr)
 
 
-def test_the_old_keys_passphrase_is_the_last_line_of_the_descriptor(ceremony, plain):
+def test_the_old_keys_passphrase_is_the_last_line_of_the_descriptor(ceremony, strip_colours):
     old, new = ceremony.folder / "old.key", ceremony.folder / "new.key"
 
     def with_lines(content, *more):
@@ -146,15 +148,15 @@ def test_the_old_keys_passphrase_is_the_last_line_of_the_descriptor(ceremony, pl
 
     short = with_lines(b"\nelevenchars\n", "--new-signing-key", old)
     assert short.returncode == InputError.exit_code
-    assert "fewer than 12 characters" in plain(short.stderr)
+    assert "fewer than 12 characters" in strip_colours(short.stderr)
     assert not old.exists()
     first = with_lines(b"\nthe first phrase\n", "--new-signing-key", old)
-    assert first.returncode == 0, plain(first.stderr)
+    assert first.returncode == 0, strip_colours(first.stderr)
     second = with_lines(
         b"\nthe second phrase\nthe first phrase\n",
         *("--new-signing-key", new, "--old-signing-key", old),
     )
-    assert second.returncode == 0, plain(second.stderr)
+    assert second.returncode == 0, strip_colours(second.stderr)
     key = load_pem_private_key(new.read_bytes(), b"the second phrase")
     (current,) = {
         one.key
@@ -165,19 +167,19 @@ def test_the_old_keys_passphrase_is_the_last_line_of_the_descriptor(ceremony, pl
     assert key.public_key().public_bytes_raw() == current
 
 
-def test_a_check_that_would_count_for_nothing_is_refused(enrolled, plain):
+def test_a_check_that_would_count_for_nothing_is_refused(enrolled, strip_colours):
     before = documents(enrolled)
     other = check(enrolled, 1, "s2.key")
     assert other.returncode == 15
-    assert "enrolled with another signing key" in plain(other.stderr)
+    assert "enrolled with another signing key" in strip_colours(other.stderr)
     nobody = check(enrolled, 3, "s1.key")
     assert nobody.returncode == 15
-    assert "is not enrolled in this register" in plain(nobody.stderr)
+    assert "is not enrolled in this register" in strip_colours(nobody.stderr)
     assert documents(enrolled) == before
     assert check(enrolled, 1, "s1.key").returncode == 0
 
 
-def test_a_challenge_of_another_register_is_refused(enrolled, plain):
+def test_a_challenge_of_another_register_is_refused(enrolled, strip_colours):
     register = enrolled.folder / "register"
     assert (
         enrolled.command("challenge", "--register", register, "--custodian", "ADA").returncode == 0
@@ -186,11 +188,11 @@ def test_a_challenge_of_another_register_is_refused(enrolled, plain):
     apart = challenge.rename(enrolled.folder / "challenge.json")
     refused = check(enrolled, 1, "s1.key", "--challenge", apart)
     assert refused.returncode == 15
-    assert "is not in this register" in plain(refused.stderr)
+    assert "is not in this register" in strip_colours(refused.stderr)
 
 
 def test_open_refuses_a_folder_that_is_no_register_and_names_who_is_not_enrolled(
-    enrolled, domain, plain
+    enrolled, domain, strip_colours
 ):
     words = ("--class", "incident", "--witness", "Wanda", "--register")
     with pytest.raises(AssertionError, match="no one is enrolled in"):
@@ -207,7 +209,7 @@ def test_open_refuses_a_folder_that_is_no_register_and_names_who_is_not_enrolled
     assert "NOT ENROLLED  x5t#S256" in shown
     third = domain.people[2].x5t
     told = enrolled.command("verify", enrolled.transcript)
-    assert f"invited though not enrolled, under any name and unsigned: {third}" in plain(
+    assert f"invited though not enrolled, under any name and unsigned: {third}" in strip_colours(
         told.stdout
     )
     facts = json.loads(enrolled.command("verify", enrolled.transcript, "-o", "json").stdout)
@@ -312,7 +314,7 @@ def test_the_passphrase_of_a_new_key_is_asked_twice(ceremony, lines, ended):
         assert load_pem_private_key((home / f"{name}.key").read_bytes(), phrase)
 
 
-def test_a_locked_key_signs_a_proof(enrolled, plain):
+def test_a_locked_key_signs_a_proof(enrolled, strip_colours):
     key = load_pem_private_key((enrolled.folder / "s1.key").read_bytes(), None)
     locked = enrolled.folder / "locked.key"
     locked.write_bytes(encrypt_private_key(key, b"correct horse"))
@@ -326,4 +328,4 @@ def test_a_locked_key_signs_a_proof(enrolled, plain):
         *("--passphrase-fd", read_end),
         pass_fds=(read_end,),
     )
-    assert done.returncode == 0, plain(done.stderr)
+    assert done.returncode == 0, strip_colours(done.stderr)

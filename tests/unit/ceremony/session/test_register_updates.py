@@ -258,7 +258,7 @@ def test_an_entry_dated_after_now_says_clock_wrong(write, ada, keys):
 
 
 @pytest.fixture
-def ask(domain, exchange, one_time_key):
+def ask(domain, exchange_key, one_time_key):
     _, combiner_key = one_time_key
 
     def make(register, run_class="drill", **occasion):
@@ -266,7 +266,7 @@ def ask(domain, exchange, one_time_key):
         return make_request(
             Occasion(run_class, "drill 7", "contoso-dr", valid_ms=MINUTE, **given),
             domain=domain.data,
-            exchange_certificate=exchange.certificate_pem,
+            exchange_certificate=exchange_key.certificate_pem,
             register=register,
             combiner_key=combiner_key,
             combiner_signs=bytes(32),

@@ -16,7 +16,7 @@ RUN = RunId("r-000000000001")
 
 
 @pytest.fixture
-def waiting(monkeypatch, exchange):
+def waiting(monkeypatch, exchange_key):
     """A run that waits for a restore blob, as `write_request` sees it."""
     inputs = {"sd_file": {"path": "/media/sd.json"}, "target_hsm": "contoso--new"}
     first_record = {"inputs": inputs, "cloud": {"lab": None}}
@@ -26,7 +26,7 @@ def waiting(monkeypatch, exchange):
     monkeypatch.setattr(request, "read_run", lambda *_: view)
     monkeypatch.setattr(request, "require_accepted", lambda *_, **__: None)
     monkeypatch.setattr(
-        request, "exchange_certificate", lambda *_: ssl.DER_cert_to_PEM_cert(exchange.der)
+        request, "exchange_certificate", lambda *_: ssl.DER_cert_to_PEM_cert(exchange_key.der)
     )
 
 

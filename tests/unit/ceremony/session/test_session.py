@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 from campaigns.ceremony_damage.hall import FALSE, HOUR, NOW, Hall, Key
 from cryptography.hazmat.primitives.asymmetric import ed25519
+from support import domain_writer
 
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import open_domain, open_share
@@ -28,9 +29,9 @@ from drengine.common.errors import CeremonyError, InputFileError, ShareError, Ve
 
 
 @pytest.fixture
-def make_hall(tmp_path, domain, exchange, one_time_key):
+def make_hall(tmp_path, domain, exchange_key, one_time_key):
     return lambda **options: Hall(
-        tmp_path / "session", domain, exchange, Key(*one_time_key), **options
+        tmp_path / "session", domain, exchange_key, Key(*one_time_key), **options
     )
 
 
@@ -145,14 +146,14 @@ def test_a_later_contribution_of_the_same_custodian_is_told_how_to_take_its_plac
 @pytest.mark.parametrize(
     "bad", [{"share": FALSE}, {"garble": True}, {"share": replace(FALSE, x=1)}]
 )
-def test_a_share_that_does_not_fit_is_named_and_the_others_make_the_blob(hall, writer, bad):
+def test_a_share_that_does_not_fit_is_named_and_the_others_make_the_blob(hall, bad):
     hall.add(hall.share(3, **bad), hall.share(1), hall.share(2))
     made = hall.ask("combine")
     people = hall.domain.people
     assert made["custodians"] == [people[0].x5t, people[1].x5t]
     assert [one["x5t_256"] for one in made["misfits"]] == [people[2].x5t]
     blob = (hall.folder / "restore-blob.json").read_bytes()
-    assert writer.open_blob(blob, hall.exchange) == hall.domain.parts
+    assert domain_writer.open_blob(blob, hall.exchange) == hall.domain.parts
     proven = verify_transcript(hall.transcript, blob=blob)
     assert "Custodian 3" in proven.remarks[-1]
     assert proven.remarks[-1].endswith("the blob is made without it")
@@ -170,8 +171,8 @@ def test_without_enough_others_the_refusal_names_the_drop_command_and_stays_open
     assert "blob" in hall.ask("combine")
 
 
-def test_who_takes_anothers_share_number_is_named_and_the_honest_one_is_not(writer, people):
-    made = writer.write_domain(people[:4], 2)
+def test_who_takes_anothers_share_number_is_named_and_the_honest_one_is_not(people):
+    made = domain_writer.write_domain(people[:4], 2)
     domain = parse_security_domain(made.data)
     shares = [open_share(domain, one.certificate, SoftwareKey(one.key)) for one in people[:4]]
     shares[3] = replace(shares[3], x=shares[0].x, values=(9,) * 32)

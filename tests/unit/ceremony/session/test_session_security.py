@@ -10,6 +10,7 @@ import socket
 import pytest
 from campaigns.ceremony_damage.hall import Hall, Key
 from click.testing import CliRunner
+from support import domain_writer
 
 from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.session import socket as wire
@@ -24,8 +25,8 @@ from drengine.common.errors import CeremonyError, GuardError, InputFileError, Us
 
 
 @pytest.fixture
-def hall(tmp_path, domain, exchange, one_time_key):
-    return Hall(tmp_path / "session", domain, exchange, Key(*one_time_key)).open()
+def hall(tmp_path, domain, exchange_key, one_time_key):
+    return Hall(tmp_path / "session", domain, exchange_key, Key(*one_time_key)).open()
 
 
 # Finding 9: the folder is the combiner's own, and both ends look who is there.
@@ -129,16 +130,14 @@ def test_a_blob_for_another_exchange_certificate_is_not_written(
 # Finding 13, on the command's side.
 
 
-def test_a_blob_that_cannot_be_written_is_where_the_command_says(
-    hall, made, monkeypatch, tmp_path, writer
-):
+def test_a_blob_that_cannot_be_written_is_where_the_command_says(hall, made, monkeypatch, tmp_path):
     answering(monkeypatch, made)
     (tmp_path / "out").mkdir()
     out = tmp_path / "out" / ("x" * 256)
     with pytest.raises(InputFileError, match="the blob was made and is in") as caught:
         combine_in_session(hall.folder, (), out)
     assert f"cp {made['kept']} BLOB" in caught.value.hint
-    assert writer.open_blob(hall.session.blob_path.read_bytes(), hall.exchange)
+    assert domain_writer.open_blob(hall.session.blob_path.read_bytes(), hall.exchange)
 
 
 @pytest.mark.usefixtures("made")
@@ -150,24 +149,26 @@ def test_whoever_combines_again_is_told_where_the_blob_lies(hall, tmp_path):
     assert f"cp {hall.session.blob_path} BLOB" in caught.value.hint
 
 
-def test_a_client_that_goes_away_leaves_the_blob_and_the_screen_says_so(opened, plain):
-    shares = opened.shares(1, 2)[1::2]
-    assert opened.command("add", "--session", opened.session, *shares).returncode == 0
+def test_a_client_that_goes_away_leaves_the_blob_and_the_screen_says_so(
+    open_ceremony, strip_colours
+):
+    shares = open_ceremony.shares(1, 2)[1::2]
+    assert open_ceremony.command("add", "--session", open_ceremony.session, *shares).returncode == 0
     with socket.socket(socket.AF_UNIX) as client:
-        client.connect(str(opened.session / wire.SOCKET_NAME))
+        client.connect(str(open_ceremony.session / wire.SOCKET_NAME))
         client.sendall(b'{"do":"combine"}\n')
-    said = plain(opened.running.communicate(timeout=60)[1])
-    assert opened.running.returncode == 0
-    kept = opened.session / "restore-blob.json"
+    said = strip_colours(open_ceremony.running.communicate(timeout=60)[1])
+    assert open_ceremony.running.returncode == 0
+    kept = open_ceremony.session / "restore-blob.json"
     assert f"The restore blob is in {kept}" in said
-    proof = opened.command("verify", opened.transcript, "--blob", kept)
+    proof = open_ceremony.command("verify", open_ceremony.transcript, "--blob", kept)
     assert proof.returncode == 0, proof.stderr
 
 
-def test_a_lost_terminal_closes_the_ceremony_in_the_transcript(opened):
-    opened.running.send_signal(signal.SIGHUP)
-    assert opened.running.wait(60) == 130
-    assert opened.entries()[-1]["body"]["why"] == "interrupted"
+def test_a_lost_terminal_closes_the_ceremony_in_the_transcript(open_ceremony):
+    open_ceremony.running.send_signal(signal.SIGHUP)
+    assert open_ceremony.running.wait(60) == 130
+    assert open_ceremony.entries()[-1]["body"]["why"] == "interrupted"
 
 
 def test_a_ceremony_that_could_not_be_announced_is_closed_in_its_transcript(
@@ -186,22 +187,22 @@ def test_a_ceremony_that_could_not_be_announced_is_closed_in_its_transcript(
 # Finding 12, with the commands.
 
 
-def test_the_drop_command_makes_way_and_status_shows_it(opened, plain):
-    shares = opened.shares(1, 2)[1::2]
-    assert opened.command("add", "--session", opened.session, *shares).returncode == 0
-    words = ("--session", opened.session, "--by", "Olga", "--reason", "not hers")
-    missing = opened.command("drop", *words, "--custodian", "Dora")
+def test_the_drop_command_makes_way_and_status_shows_it(open_ceremony, strip_colours):
+    shares = open_ceremony.shares(1, 2)[1::2]
+    assert open_ceremony.command("add", "--session", open_ceremony.session, *shares).returncode == 0
+    words = ("--session", open_ceremony.session, "--by", "Olga", "--reason", "not hers")
+    missing = open_ceremony.command("drop", *words, "--custodian", "Dora")
     assert missing.returncode == 15
-    dropped = opened.command("drop", *words, "--custodian", "ada", "-o", "json")
+    dropped = open_ceremony.command("drop", *words, "--custodian", "ada", "-o", "json")
     assert json.loads(dropped.stdout)["dropped"]["custodian"] == "Ada"
-    shown = opened.command("status", "--session", opened.session)
+    shown = open_ceremony.command("status", "--session", open_ceremony.session)
     assert "⚠ dropped Ada (" in shown.stdout.decode()
     assert "Quorum:     1 of 2 contributed" in shown.stdout.decode()
-    again = opened.command("drop", *words, "--custodian", "Ben")
-    assert "✓ removed: the contribution of Ben (" in plain(again.stdout)
-    status = opened.command("status", "--session", opened.session, "-o", "json")
+    again = open_ceremony.command("drop", *words, "--custodian", "Ben")
+    assert "✓ removed: the contribution of Ben (" in strip_colours(again.stdout)
+    status = open_ceremony.command("status", "--session", open_ceremony.session, "-o", "json")
     assert len(json.loads(status.stdout)["dropped"]) == 2
-    made = opened.combine(*[word for path in shares for word in ("--contribution", path)])
+    made = open_ceremony.combine(*[word for path in shares for word in ("--contribution", path)])
     assert made.returncode == 0, made.stderr
 
 
@@ -262,10 +263,10 @@ def test_the_three_sentences_about_memory():
     assert "no swap is active" in memory_sentence(locked=False, swap=False)
 
 
-def test_contribute_and_combine_say_how_their_memory_stood(opened):
-    result, one = opened.contribute(1, "-o", "json")
+def test_contribute_and_combine_say_how_their_memory_stood(open_ceremony):
+    result, one = open_ceremony.contribute(1, "-o", "json")
     assert {"memory_locked", "swap_active"} <= set(json.loads(result.stdout))
-    result, two = opened.contribute(2)
+    result, two = open_ceremony.contribute(2)
     assert b"core dumps were off" in result.stderr
-    made = opened.combine("--contribution", one, "--contribution", two)
+    made = open_ceremony.combine("--contribution", one, "--contribution", two)
     assert b"core dumps were off" in made.stdout

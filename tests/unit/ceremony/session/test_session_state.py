@@ -15,8 +15,8 @@ MINUTE = 60_000
 
 
 @pytest.fixture
-def make_hall(tmp_path, domain, exchange, one_time_key):
-    return lambda: Hall(tmp_path / "session", domain, exchange, Key(*one_time_key))
+def make_hall(tmp_path, domain, exchange_key, one_time_key):
+    return lambda: Hall(tmp_path / "session", domain, exchange_key, Key(*one_time_key))
 
 
 def remarks(hall):

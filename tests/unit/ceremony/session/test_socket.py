@@ -23,8 +23,8 @@ from drengine.common.errors import CeremonyError, InputFileError, UsageError
 
 
 @pytest.fixture
-def hall(tmp_path, domain, exchange, one_time_key):
-    return Hall(tmp_path / "enclosed", domain, exchange, Key(*one_time_key)).open()
+def hall(tmp_path, domain, exchange_key, one_time_key):
+    return Hall(tmp_path / "enclosed", domain, exchange_key, Key(*one_time_key)).open()
 
 
 @pytest.fixture
@@ -171,31 +171,31 @@ def test_a_machine_on_which_programs_may_trace_each_other_is_told_of(ceremony, m
 # What its silence means
 
 
-def test_a_session_that_is_stopped_is_not_gone(opened, monkeypatch):
+def test_a_session_that_is_stopped_is_not_gone(open_ceremony, monkeypatch):
     monkeypatch.setattr(verify, "_STATUS_SECONDS", 0.5)
-    opened.running.send_signal(signal.SIGSTOP)
+    open_ceremony.running.send_signal(signal.SIGSTOP)
     try:
-        told = status_of(opened.session)
-        facts = json.loads(status_of(opened.session, "-o", "json").stdout)
+        told = status_of(open_ceremony.session)
+        facts = json.loads(status_of(open_ceremony.session, "-o", "json").stdout)
     finally:
-        opened.running.send_signal(signal.SIGCONT)
+        open_ceremony.running.send_signal(signal.SIGCONT)
     assert "it does not answer; whether the ceremony is open" in told.stdout
     assert "is gone" not in told.stdout
     assert "open --session NEW_FOLDER" not in told.stdout
     assert facts["alive"] is None
     assert "does not answer" in facts["session_says"]
-    assert json.loads(status_of(opened.session, "-o", "json").stdout)["alive"] is True
+    assert json.loads(status_of(open_ceremony.session, "-o", "json").stdout)["alive"] is True
 
 
-def test_a_session_of_another_user_is_not_gone(opened, monkeypatch):
+def test_a_session_of_another_user_is_not_gone(open_ceremony, monkeypatch):
     monkeypatch.setattr(os, "getuid", lambda: 4321)
-    told = status_of(opened.session).stdout
+    told = status_of(open_ceremony.session).stdout
     assert "belongs to another user" in told
     assert "is gone" not in told
 
 
-def test_a_session_that_is_gone_is_called_so(opened):
-    opened.running.kill()
-    opened.running.wait()
-    told = status_of(opened.session).stdout
+def test_a_session_that_is_gone_is_called_so(open_ceremony):
+    open_ceremony.running.kill()
+    open_ceremony.running.wait()
+    told = status_of(open_ceremony.session).stdout
     assert "its session has ended, and the one-time key was deleted" in told

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import pkcs12
+from support import domain_writer
 
 from drengine.ceremony.crypto.recover import open_share
 from drengine.ceremony.documents.contribution import HolderFacts
@@ -134,10 +135,10 @@ def contribute_with(ceremony, token, *more, pin=PIN, certificate=None):
     ("kind", "unwrap"), [("softhsm", "raw-rsa-in-token"), ("softoken", "oaep-in-token")]
 )
 def test_a_token_contributes_and_says_how_it_did(
-    opened, request, domain, exchange, writer, kind, unwrap
+    open_ceremony, request, domain, exchange_key, kind, unwrap
 ):
     token = request.getfixturevalue(kind)
-    result, share = contribute_with(opened, token)
+    result, share = contribute_with(open_ceremony, token)
     assert result.returncode == 0, result.stderr.decode()
     holder = json.loads(share.read_bytes())["statement"]["holder"]
     assert holder["kind"] == "pkcs11"
@@ -145,54 +146,62 @@ def test_a_token_contributes_and_says_how_it_did(
     assert holder["token_label"] == token.label
     # The key was imported into the token: it has existed outside, and the attestation says so.
     assert holder["never_extractable"] in ("no", "unknown")
-    made = opened.combine(*opened.shares(2), "--contribution", share)
+    made = open_ceremony.combine(*open_ceremony.shares(2), "--contribution", share)
     assert made.returncode == 0, made.stderr.decode()
-    blob = (opened.folder / "blob.json").read_bytes()
-    assert writer.open_blob(blob, exchange) == domain.parts
+    blob = (open_ceremony.folder / "blob.json").read_bytes()
+    assert domain_writer.open_blob(blob, exchange_key) == domain.parts
 
 
-def test_a_wrong_pin_is_tried_once(opened, softhsm, plain):
-    result, share = contribute_with(opened, softhsm, pin="0000-wrong")
+def test_a_wrong_pin_is_tried_once(open_ceremony, softhsm, strip_colours):
+    result, share = contribute_with(open_ceremony, softhsm, pin="0000-wrong")
     assert result.returncode == 15
-    assert "refuses the PIN; it was tried once" in plain(result.stderr)
+    assert "refuses the PIN; it was tried once" in strip_colours(result.stderr)
     assert not share.exists()
-    assert contribute_with(opened, softhsm)[0].returncode == 0
+    assert contribute_with(open_ceremony, softhsm)[0].returncode == 0
 
 
-def test_a_token_that_is_not_there_is_named_with_those_that_are(opened, softhsm, plain):
+def test_a_token_that_is_not_there_is_named_with_those_that_are(
+    open_ceremony, softhsm, strip_colours
+):
     token = Token(softhsm.module, "bert", softhsm.environment)
-    result, _ = contribute_with(opened, token)
+    result, _ = contribute_with(open_ceremony, token)
     assert result.returncode == 15
-    assert "0 tokens are labelled 'bert'" in plain(result.stderr)
-    assert "'ada'" in plain(result.stderr)
+    assert "0 tokens are labelled 'bert'" in strip_colours(result.stderr)
+    assert "'ada'" in strip_colours(result.stderr)
 
 
-def test_another_certificates_token_is_refused_before_anything_is_decrypted(opened, softhsm, plain):
+def test_another_certificates_token_is_refused_before_anything_is_decrypted(
+    open_ceremony, softhsm, strip_colours
+):
     result, _ = contribute_with(
-        opened,
+        open_ceremony,
         softhsm,
         *("--name", "Ben"),
-        certificate=opened.folder / "keys" / "2.cer",
+        certificate=open_ceremony.folder / "keys" / "2.cer",
     )
     assert result.returncode == 15
-    assert "none of them belongs to the certificate; nothing was decrypted" in plain(result.stderr)
+    assert "none of them belongs to the certificate; nothing was decrypted" in strip_colours(
+        result.stderr
+    )
 
 
-def test_a_module_that_others_could_have_put_there_is_not_loaded(opened, tmp_path, plain):
+def test_a_module_that_others_could_have_put_there_is_not_loaded(
+    open_ceremony, tmp_path, strip_colours
+):
     planted = tmp_path / "libsofthsm2.so"
     planted.write_bytes(b"\x7fELF")
     tmp_path.chmod(0o777)
     try:
-        result, _ = contribute_with(opened, Token(planted, "ada", {}))
+        result, _ = contribute_with(open_ceremony, Token(planted, "ada", {}))
     finally:
         tmp_path.chmod(0o700)
     assert result.returncode == 15
-    assert "is not loaded" in plain(result.stderr)
+    assert "is not loaded" in strip_colours(result.stderr)
 
 
-def test_a_relative_module_path_is_not_loaded(opened, plain):
-    result, _ = contribute_with(opened, Token(Path("libsofthsm2.so"), "ada", {}))
-    assert "is not an absolute path" in plain(result.stderr)
+def test_a_relative_module_path_is_not_loaded(open_ceremony, strip_colours):
+    result, _ = contribute_with(open_ceremony, Token(Path("libsofthsm2.so"), "ada", {}))
+    assert "is not an absolute path" in strip_colours(result.stderr)
 
 
 class Pulled:

@@ -17,10 +17,10 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def hall(tmp_path, domain, exchange, one_time_key):
+def hall(tmp_path, domain, exchange_key, one_time_key):
     """An incident to which Ada and Ben are enrolled, and the third is not."""
     made = Hall(
-        *(tmp_path / "session", domain, exchange, Key(*one_time_key)),
+        *(tmp_path / "session", domain, exchange_key, Key(*one_time_key)),
         enrolled=((1, "Ada"), (2, "Ben")),
         run_class="incident",
     ).open()

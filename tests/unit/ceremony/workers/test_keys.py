@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from cryptography.hazmat.primitives.serialization import PrivateFormat
+from support import domain_writer
 
 from drengine.ceremony.workers import keys
 from drengine.ceremony.workers.messages import KeySource
@@ -154,8 +155,8 @@ def test_a_certificate_given_as_key_is_refused(key_folder):
     assert "not the certificate" in refused(path).hint
 
 
-def test_an_elliptic_key_is_refused(key_folder, writer):
-    (key_folder / "1.key").write_bytes(writer.elliptic_person().key_pem())
+def test_an_elliptic_key_is_refused(key_folder):
+    (key_folder / "1.key").write_bytes(domain_writer.elliptic_person().key_pem())
     error = refused(key_folder / "1.key")
     assert "not an RSA key" in error.message
     assert "custodian.key; signing.key only signs" in error.hint

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass, field, replace
 
 import pytest
-from support.two_step_run import ONE, RUN, SPEC, Change, Small
+from support.two_step_run import CHILD_RUNBOOK, RUN, SPEC, Change, TwoStepRun
 
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import AzureError
@@ -63,7 +63,7 @@ def step(name: str, kind: str = "ordinary", more: str = "") -> str:
 
 
 @dataclass
-class Gated(Small):
+class Gated(TwoStepRun):
     """A run whose first step is a gate, with one action of each kind of request."""
 
     actions: dict[str, Change] = field(
@@ -104,7 +104,7 @@ class Gated(Small):
 
 
 def gated(steps: str, child_kind: str = "switch") -> Gated:
-    child = ONE.replace("thing.change", f"thing.{child_kind}")
+    child = CHILD_RUNBOOK.replace("thing.change", f"thing.{child_kind}")
     children = {"each": PlanPart("one", child, "0", {}, deferred=("name",))}
     things = {"things": [{"name": name, "id": f"/{name}"} for name in ("a", "b")]}
     return Gated(part=PlanPart("gated", HEAD + steps, "0", {}, things, children=children))
@@ -253,7 +253,7 @@ def test_an_override_reaches_the_condition_of_a_child_s_gate_through_other_steps
     state = run.drive().state
     parent = run.load(run.part.runbook_text)
     conditional_gate = "  - {id: maybe, when: \"${inputs.name != ''}\", gate: {ask: x}}\n"
-    child = run.load(ONE.replace("thing.change", "thing.switch") + conditional_gate)
+    child = run.load(CHILD_RUNBOOK.replace("thing.change", "thing.switch") + conditional_gate)
     lineage = [
         RunStep(child, state, child.step("maybe")),
         RunStep(parent, state, parent.step("each")),

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from support.sent_records import of, unknown
+from support.sent_records import step_records, unknown
 
 from drengine.actions.registry import CATALOGUE
 from drengine.common.ids import RunId
@@ -54,7 +54,11 @@ class Run:
 
 
 def restore(*records) -> Run:
-    return Run("mhsm-rollback-restore", "restore", [*unknown("restore"), *of("restore", *records)])
+    return Run(
+        "mhsm-rollback-restore",
+        "restore",
+        [*unknown("restore"), *step_records("restore", *records)],
+    )
 
 
 @pytest.mark.parametrize("kind", ["resolve", "mark"])
@@ -70,7 +74,9 @@ def test_no_person_names_the_backup_before_a_restore(kind):
 
 
 def test_no_second_person_confirms_the_backup_before_a_restore():
-    run = Run("mhsm-rollback-restore", "backup-target", of("backup-target", MARKED, FAILURE))
+    run = Run(
+        "mhsm-rollback-restore", "backup-target", step_records("backup-target", MARKED, FAILURE)
+    )
     assert run.refusal("mark").hint.endswith(f"drengine resume {RUN}")
 
 
@@ -104,7 +110,7 @@ def test_a_step_that_was_confirmed_without_its_outputs_gets_them_later():
 
 
 def test_no_person_gives_the_exchange_key_or_confirms_its_step_without_it():
-    run = Run("mhsm-full-recovery", "exchange-key", of("exchange-key", MARKED, FAILURE))
+    run = Run("mhsm-full-recovery", "exchange-key", step_records("exchange-key", MARKED, FAILURE))
     assert run.refusal("mark", x5t_256="mine").hint.endswith(f"drengine resume {RUN}")
     assert (
         "not an output"

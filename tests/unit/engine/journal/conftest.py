@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 import psycopg
 import pytest
@@ -160,7 +161,7 @@ def store(host: Host) -> SqliteStore:
 
 
 @pytest.fixture
-def draft() -> MakeDraft:
+def make_draft() -> MakeDraft:
     """Make drafts whose times increase."""
     ticks = itertools.count()
 
@@ -198,13 +199,13 @@ class Writer:
 
 
 @pytest.fixture
-def writer(draft: MakeDraft) -> Callable[[SqliteStore, str], Writer]:
+def open_writer(make_draft: MakeDraft) -> Callable[[SqliteStore, str], Writer]:
     """Create or open a run and take its lease."""
-    return lambda store, run: Writer(store, RunId(run), draft)
+    return lambda store, run: Writer(store, RunId(run), make_draft)
 
 
 @pytest.fixture
-def later() -> Callable[[Draft], Draft]:
+def a_minute_later() -> Callable[[Draft], Draft]:
     """The same draft, written at another time."""
     return lambda draft: replace(draft, at_ms=draft.at_ms + 60_000, mono_ms=draft.mono_ms + 60_000)
 
@@ -214,35 +215,45 @@ CHILD = RunId("r-0123456789ab/mi-1")
 OTHER = RunId("r-ba9876543210")
 
 
+class StoredObjects(NamedTuple):
+    """The digests of three objects, by what refers to them."""
+
+    in_record: str
+    in_plan: str
+    unused: str
+
+
 @pytest.fixture
-def origin(store, writer, draft):
+def store_with_run(store, open_writer, make_draft):
     """A run with a finished child, a plan, and objects named in a record and in the plan."""
     first, second = store.put_object(b"first"), store.put_object(b"second")
     unused = store.put_object(b"unused")
-    parent = writer(store, RUN)
+    parent = open_writer(store, RUN)
     store.put_document(RUN, "plan", {"runbook": {"text": "kind: Runbook\n", "sha256": second}})
-    parent.append(draft(RecordType.CHILD_STARTED, run=CHILD))
-    child = writer(store, CHILD)
+    parent.append(make_draft(RecordType.CHILD_STARTED, run=CHILD))
+    child = open_writer(store, CHILD)
     child.note(answer={"body": first, "unknown": "f" * 64})
-    child.append(draft(RecordType.RUN_FINISHED))
+    child.append(make_draft(RecordType.RUN_FINISHED))
     store.put_document(CHILD, "inputs", {})
     parent.append(
-        draft(RecordType.CHILD_FINISHED, run=CHILD, seq=child.head.seq, sha256=child.head.sha256)
+        make_draft(
+            RecordType.CHILD_FINISHED, run=CHILD, seq=child.head.seq, sha256=child.head.sha256
+        )
     )
-    writer(store, OTHER).note()
+    open_writer(store, OTHER).note()
     parent.release()
     child.release()
-    store.objects_of_test = (first, second, unused)
+    store.objects_of_test = StoredObjects(first, second, unused)
     return store
 
 
 @pytest.fixture
-def tar(origin, tmp_path) -> Path:
-    export.export_run(origin, RUN, tmp_path / "run.tar")
+def tar(store_with_run, tmp_path) -> Path:
+    export.export_run(store_with_run, RUN, tmp_path / "run.tar")
     return tmp_path / "run.tar"
 
 
 @pytest.fixture
-def folder(origin, tmp_path) -> Path:
-    export.export_run(origin, RUN, tmp_path / "run")
+def folder(store_with_run, tmp_path) -> Path:
+    export.export_run(store_with_run, RUN, tmp_path / "run")
     return tmp_path / "run"

@@ -10,7 +10,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from support.journal_exports import bring, members
+from support.journal_exports import import_export, members
 from support.memory_store import MemoryStore
 
 from drengine.common.canonical_json import canonical
@@ -139,16 +139,16 @@ def test_a_damaged_archive_is_refused_whole(tar, tmp_path, damage, error, reason
     path = build(tmp_path / "bad.tar", damage(members(tar)))
     there = MemoryStore()
     with pytest.raises(error, match=reason):
-        bring(there, path)
+        import_export(there, path)
     assert untouched(there)
 
 
-def test_an_object_with_another_digest_is_refused(origin, tar, tmp_path):
-    first = origin.objects_of_test[0]
+def test_an_object_with_another_digest_is_refused(store_with_run, tar, tmp_path):
+    first = store_with_run.objects_of_test.in_record
     path = build(tmp_path / "bad.tar", {**members(tar), f"objects/{first}": b"other"})
     there = MemoryStore()
     with pytest.raises(InputFileError, match="another digest"):
-        bring(there, path)
+        import_export(there, path)
     assert untouched(there)
     assert there.disk.objects == {}
 
@@ -187,7 +187,7 @@ def test_a_member_that_does_not_belong_is_refused(tar, tmp_path, info, reason):
     path = build(tmp_path / "bad.tar", [*files, (info, b"")])
     there = MemoryStore()
     with pytest.raises(InputFileError, match=reason):
-        bring(there, path)
+        import_export(there, path)
     assert untouched(there)
 
 
@@ -196,7 +196,7 @@ def test_extended_headers_are_refused(tmp_path):
     info.pax_headers = {"path": "../x"}
     path = build(tmp_path / "bad.tar", [(info, b"")], format=tarfile.PAX_FORMAT)
     with pytest.raises(InputFileError, match="not a plain file"):
-        bring(MemoryStore(), path)
+        import_export(MemoryStore(), path)
 
 
 @pytest.mark.parametrize("form", ["gz", "bz2", "xz"])
@@ -206,7 +206,7 @@ def test_compressed_archives_are_refused(tmp_path, form):
         info.size = 1 << 20
         out.addfile(info, io.BytesIO(bytes(1 << 20)))
     with pytest.raises(InputFileError, match=r"no header of a tar file|end mark"):
-        bring(MemoryStore(), tmp_path / "bad.tar")
+        import_export(MemoryStore(), tmp_path / "bad.tar")
 
 
 def test_a_member_that_claims_more_than_there_is_is_refused(tmp_path):
@@ -214,7 +214,7 @@ def test_a_member_that_claims_more_than_there_is_is_refused(tmp_path):
     info.size = 1 << 20
     (tmp_path / "bad.tar").write_bytes(info.tobuf() + bytes(1024))
     with pytest.raises(InputFileError, match="ends inside"):
-        bring(MemoryStore(), tmp_path / "bad.tar")
+        import_export(MemoryStore(), tmp_path / "bad.tar")
 
 
 @pytest.mark.parametrize(
@@ -227,19 +227,19 @@ def test_a_member_beyond_its_cap_is_refused_before_it_is_read(tmp_path, name):
     path.write_bytes(info.tobuf(tarfile.GNU_FORMAT))
     os.truncate(path, 512 + info.size + 1024)
     with pytest.raises(LimitExceeded, match="goes beyond what is read"):
-        bring(MemoryStore(), path)
+        import_export(MemoryStore(), path)
 
 
 def test_too_many_files_are_refused(tar, monkeypatch):
     monkeypatch.setattr(archive, "MAX_FILES", 3)
     with pytest.raises(LimitExceeded, match="3 files"):
-        bring(MemoryStore(), tar)
+        import_export(MemoryStore(), tar)
 
 
 def test_too_many_bytes_are_refused(tar, monkeypatch):
     monkeypatch.setattr(archive, "MAX_TOTAL", 100)
     with pytest.raises(LimitExceeded, match="100 in all"):
-        bring(MemoryStore(), tar)
+        import_export(MemoryStore(), tar)
 
 
 def test_every_cut_of_an_archive_is_refused(tar):
@@ -250,7 +250,7 @@ def test_every_cut_of_an_archive_is_refused(tar):
         path.write_bytes(content[:length])
         there = MemoryStore()
         with pytest.raises((InputFileError, JournalDamaged)):
-            bring(there, path)
+            import_export(there, path)
         assert untouched(there)
 
 
@@ -258,7 +258,7 @@ def test_every_changed_byte_of_an_archive_is_refused_or_makes_no_difference(tar)
     """Only the free texts of a listing (title, class) and the tar's own mode may differ."""
     content = tar.read_bytes()
     whole = MemoryStore()
-    bring(whole, tar)
+    import_export(whole, tar)
     path = tar.with_name("changed.tar")
     for place in range(0, len(content.rstrip(b"\0")), 37):
         changed = bytearray(content)
@@ -266,7 +266,7 @@ def test_every_changed_byte_of_an_archive_is_refused_or_makes_no_difference(tar)
         path.write_bytes(changed)
         there = MemoryStore()
         try:
-            bring(there, path)
+            import_export(there, path)
         except (InputFileError, JournalDamaged, LimitExceeded):
             assert untouched(there)
         else:
@@ -280,14 +280,14 @@ def test_a_header_that_does_not_fit_its_checksum_is_refused(tar):
     content[103] ^= 0x01  # the mode, which nothing else looks at
     tar.write_bytes(content)
     with pytest.raises(InputFileError, match="at byte 0 there is no header"):
-        bring(MemoryStore(), tar)
+        import_export(MemoryStore(), tar)
 
 
 def test_something_behind_the_end_mark_is_refused(tar):
     path = tar.with_name("bad.tar")
     path.write_bytes(tar.read_bytes() + b"more")
     with pytest.raises(InputFileError, match="data after its end mark"):
-        bring(MemoryStore(), path)
+        import_export(MemoryStore(), path)
 
 
 def test_a_link_in_a_folder_is_refused(folder, tmp_path):
@@ -295,25 +295,25 @@ def test_a_link_in_a_folder_is_refused(folder, tmp_path):
     name.rename(tmp_path / "outside.jsonl")
     name.symlink_to(tmp_path / "outside.jsonl")
     with pytest.raises(InputFileError, match="neither a file nor a folder"):
-        bring(MemoryStore(), folder)
+        import_export(MemoryStore(), folder)
 
 
 def test_a_linked_folder_is_refused(folder, tmp_path):
     (folder / "objects").rename(tmp_path / "outside")
     (folder / "objects").symlink_to(tmp_path / "outside")
     with pytest.raises(InputFileError, match="neither a file nor a folder"):
-        bring(MemoryStore(), folder)
+        import_export(MemoryStore(), folder)
 
 
 def test_a_file_that_does_not_belong_into_a_folder_is_refused(folder):
     (folder / "objects" / "notes.txt").write_text("x")
     with pytest.raises(InputFileError, match="does not belong"):
-        bring(MemoryStore(), folder)
+        import_export(MemoryStore(), folder)
 
 
 def test_an_archive_that_is_not_there_is_said_to_be(tmp_path):
     with pytest.raises(InputFileError, match="No such file"):
-        bring(MemoryStore(), tmp_path / "absent.tar")
+        import_export(MemoryStore(), tmp_path / "absent.tar")
 
 
 def test_the_manifest_names_what_the_files_hash_to(folder):

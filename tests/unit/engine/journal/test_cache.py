@@ -32,9 +32,9 @@ def decoded(monkeypatch):
 
 
 @pytest.fixture
-def chain(store, writer):
+def chain(store, open_writer):
     """A journal with the records 0 to 3."""
-    chain = writer(store, RUN)
+    chain = open_writer(store, RUN)
     for number in (1, 2, 3):
         chain.note(text=f"note {number}")
     return chain

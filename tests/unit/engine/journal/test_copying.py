@@ -6,7 +6,7 @@ from copy import deepcopy
 from pathlib import Path
 
 import pytest
-from support.journal_exports import bring
+from support.journal_exports import import_export
 from support.memory_store import MemoryStore
 
 from drengine.common.errors import HandedOver, InputFileError, JournalError, StoreFailed
@@ -37,9 +37,9 @@ def journals(share) -> Path:
 
 
 @pytest.fixture
-def run(store, writer):
+def run(store, open_writer):
     """A run with a few records."""
-    chain = writer(store, RUN)
+    chain = open_writer(store, RUN)
     chain.note(n=1)
     return chain
 
@@ -55,10 +55,10 @@ def put_back(store: MemoryStore) -> MemoryStore:
     return MemoryStore(disk)
 
 
-def go_on(store, writer, *notes: int, kind: R = R.INTENT, copy: JournalCopy, run: RunId = RUN):
+def go_on(store, open_writer, *notes: int, kind: R = R.INTENT, copy: JournalCopy, run: RunId = RUN):
     """Append as another process would, and let the copy follow."""
     store.disk.locks.clear()
-    chain = writer(store, run)
+    chain = open_writer(store, run)
     for n in notes:
         chain.note(n=n)
         copy.follow(run, kind)
@@ -79,9 +79,9 @@ def test_the_copy_is_current_after_what_only_the_journal_knows(store, run, share
 
 
 @pytest.mark.usefixtures("run")
-def test_a_new_place_gets_the_children_that_are_over_too(store, writer, share, journals):
+def test_a_new_place_gets_the_children_that_are_over_too(store, open_writer, share, journals):
     """They grow no more, so no record of theirs would bring them there; their parent names them."""
-    writer(store, CHILD).note(n=1)
+    open_writer(store, CHILD).note(n=1)
     JournalCopy(store, share).follow(RUN, R.RUN_OPENED)
     assert (journals / CHILD_FILE).read_bytes() == lines(store, CHILD)
 
@@ -111,10 +111,10 @@ def test_no_answer_decision_or_end_is_missing_in_the_copy(kind):
 
 
 @pytest.fixture
-def older(store, run, writer, share):
+def older(store, run, open_writer, share):
     """A home that was put back from its backup after its run had gone on."""
     backup = put_back(run.store)
-    go_on(store, writer, 2, 3, copy=JournalCopy(store, share))
+    go_on(store, open_writer, 2, 3, copy=JournalCopy(store, share))
     return backup
 
 
@@ -135,26 +135,26 @@ def test_a_home_that_is_older_than_the_copy_may_not_go_on(older, store, share, j
     assert (journals / FILE).read_bytes() == first_life
 
 
-def test_the_command_that_the_refusal_names_brings_the_older_home_up(older, share, writer):
-    bring(older, share / RUN)
+def test_the_command_that_the_refusal_names_brings_the_older_home_up(older, share, open_writer):
+    import_export(older, share / RUN)
     copy = JournalCopy(older, share)
     copy.check(RUN)
-    go_on(older, writer, 4, copy=copy)
+    go_on(older, open_writer, 4, copy=copy)
     assert (share / RUN / "journals" / FILE).read_bytes() == lines(older)
 
 
-def test_a_fork_never_replaces_the_chain_in_the_copy(older, store, writer, share, journals):
+def test_a_fork_never_replaces_the_chain_in_the_copy(older, store, open_writer, share, journals):
     first_life = lines(store)
     for notes in ([99], [100, 101]):
         with pytest.raises(JournalError, match="is another chain from record 2 on") as refused:
-            go_on(older, writer, *notes, copy=JournalCopy(older, share))
+            go_on(older, open_writer, *notes, copy=JournalCopy(older, share))
         assert "DRENGINE_HOME=FOLDER drengine journal import" in refused.value.hint
         assert (journals / FILE).read_bytes() == first_life
 
 
-def test_the_first_record_of_a_process_is_refused_whatever_its_type(older, writer, share):
+def test_the_first_record_of_a_process_is_refused_whatever_its_type(older, open_writer, share):
     with pytest.raises(JournalError, match="put back from a backup"):
-        go_on(older, writer, 99, kind=R.RUN_OPENED, copy=JournalCopy(older, share))
+        go_on(older, open_writer, 99, kind=R.RUN_OPENED, copy=JournalCopy(older, share))
 
 
 @pytest.mark.usefixtures("older")
@@ -167,24 +167,24 @@ def test_a_home_without_the_run_does_not_begin_it_anew(share):
 
 
 @pytest.mark.usefixtures("run")
-def test_what_the_copy_holds_of_a_child_counts_too(store, writer, share, journals):
+def test_what_the_copy_holds_of_a_child_counts_too(store, open_writer, share, journals):
     copy = JournalCopy(store, share)
     copy.follow(RUN, R.INTENT)
     backup = put_back(store)
-    go_on(store, writer, 1, copy=copy, run=CHILD)
+    go_on(store, open_writer, 1, copy=copy, run=CHILD)
     with pytest.raises(JournalError, match=f"run {CHILD}: its copy .* continues"):
         JournalCopy(backup, share).check(RUN)
     assert (journals / CHILD_FILE).read_bytes() == lines(store, CHILD)
 
 
 def test_a_chain_that_another_host_put_there_meanwhile_is_not_replaced(
-    store, run, writer, share, journals
+    store, run, open_writer, share, journals
 ):
     copy = JournalCopy(store, share)
     copy.follow(RUN, R.INTENT)
     other = MemoryStore()
-    bring(other, share / RUN)
-    go_on(other, writer, 7, copy=JournalCopy(other, share))
+    import_export(other, share / RUN)
+    go_on(other, open_writer, 7, copy=JournalCopy(other, share))
     run.note(n=2)
     with pytest.raises(HandedOver, match="another host took the run over") as refused:
         copy.follow(RUN, R.INTENT)
@@ -238,12 +238,12 @@ def test_a_file_that_its_host_died_writing_does_not_stand_in_the_way_of_an_impor
     JournalCopy(store, share).follow(RUN, R.INTENT)
     (journals / f"{UNFINISHED}abc").write_bytes(b'{"half')
     there = MemoryStore()
-    assert bring(there, share / RUN) == RUN
+    assert import_export(there, share / RUN) == RUN
     assert list(there.lines(RUN))[:-1] == list(store.lines(RUN))
 
 
 def test_a_run_goes_on_elsewhere_from_a_copy_whose_host_died_writing(
-    store, run, writer, share, journals
+    store, run, open_writer, share, journals
 ):
     copy = JournalCopy(store, share)
     copy.follow(RUN, R.INTENT)
@@ -251,9 +251,9 @@ def test_a_run_goes_on_elsewhere_from_a_copy_whose_host_died_writing(
     run.note(n=2)
     (journals / FILE).write_bytes(lines(store)[:-7])
     there = MemoryStore()
-    assert bring(there, share / RUN) == RUN
+    assert import_export(there, share / RUN) == RUN
     assert lines(there).startswith(whole)
-    go_on(there, writer, 3, copy=JournalCopy(there, share))
+    go_on(there, open_writer, 3, copy=JournalCopy(there, share))
     assert (journals / FILE).read_bytes() == lines(there)
     with pytest.raises(HandedOver, match="another host took the run over"):
         JournalCopy(store, share).check(RUN)
@@ -265,13 +265,13 @@ def test_what_a_mac_leaves_in_a_copy_does_not_stand_in_the_way_of_an_import(run,
         (folder / ".DS_Store").write_bytes(b"\0\0\0\1Bud1")
         (folder / f"._{FILE}").write_bytes(b"\0\5\x16\7Mac OS X")
     JournalCopy(run.store, share).check(RUN)
-    assert bring(MemoryStore(), share / RUN) == RUN
+    assert import_export(MemoryStore(), share / RUN) == RUN
 
 
 def test_the_folder_of_all_copies_is_refused_with_the_name_of_the_right_one(run, share):
     JournalCopy(run.store, share).follow(RUN, R.INTENT)
     with pytest.raises(InputFileError) as refused:
-        bring(MemoryStore(), share)
+        import_export(MemoryStore(), share)
     assert refused.value.hint.endswith(str(share / RUN))
 
 
@@ -288,12 +288,12 @@ def test_a_copy_that_is_gone_stops_the_process_that_kept_it(store, run, share, j
 
 
 @pytest.mark.usefixtures("run")
-def test_a_new_child_is_not_copied_onto_the_empty_mount_point(store, writer, share):
+def test_a_new_child_is_not_copied_onto_the_empty_mount_point(store, open_writer, share):
     copy = JournalCopy(store, share)
     copy.follow(RUN, R.INTENT)
     share.rename(share.with_name("unmounted"))
     share.mkdir()
-    writer(store, CHILD).note(n=1)
+    open_writer(store, CHILD).note(n=1)
     with pytest.raises(StoreFailed, match="No such file"):
         copy.follow(CHILD, R.INTENT)
     assert list(share.iterdir()) == []
@@ -349,12 +349,14 @@ def test_a_copy_costs_what_is_new_however_long_the_run_is(store, run, share, mon
     assert (share / RUN / "journals" / FILE).read_bytes() == lines(store)
 
 
-def test_a_run_is_brought_up_with_its_children(origin, share):
-    JournalCopy(origin, share).update_all(CHILD)
+def test_a_run_is_brought_up_with_its_children(store_with_run, share):
+    JournalCopy(store_with_run, share).update_all(CHILD)
     there = MemoryStore()
-    bring(there, share / RUN)
+    import_export(there, share / RUN)
     for run in (RUN, CHILD):
-        assert list(there.lines(run))[: origin.head(run).seq + 1] == list(origin.lines(run))
+        assert list(there.lines(run))[: store_with_run.head(run).seq + 1] == list(
+            store_with_run.lines(run)
+        )
 
 
 def test_the_file_of_a_journal_names_its_run():
@@ -381,4 +383,4 @@ def test_a_copy_without_a_complete_record_is_refused(run, share, journals):
     JournalCopy(run.store, share).follow(RUN, R.INTENT)
     (journals / FILE).write_bytes((journals / FILE).read_bytes()[:20])
     with pytest.raises(InputFileError):
-        bring(MemoryStore(), share / RUN)
+        import_export(MemoryStore(), share / RUN)

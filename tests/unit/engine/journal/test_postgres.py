@@ -82,7 +82,7 @@ def test_one_server_elsewhere_among_several_is_enough_to_verify():
 # the schema
 
 
-def test_processes_that_start_together_create_the_tables_once(host, writer):
+def test_processes_that_start_together_create_the_tables_once(host, open_writer):
     opened: list[PostgresStore] = []
     threads = [threading.Thread(target=lambda: opened.append(host.open())) for _ in range(8)]
     for thread in threads:
@@ -90,7 +90,7 @@ def test_processes_that_start_together_create_the_tables_once(host, writer):
     for thread in threads:
         thread.join()
     assert len(opened) == 8
-    writer(opened[0], RUN)
+    open_writer(opened[0], RUN)
     assert [row.run for row in opened[7].runs()] == [RUN]
 
 
@@ -107,15 +107,15 @@ def test_a_schema_of_another_program_is_refused(host):
         host.open()
 
 
-def test_records_cannot_be_changed_or_removed_by_sql(host, writer):
-    writer(host.open(), RUN).note()
+def test_records_cannot_be_changed_or_removed_by_sql(host, open_writer):
+    open_writer(host.open(), RUN).note()
     for sql in ("DELETE FROM records", "UPDATE records SET place = 1", "TRUNCATE records"):
         with pytest.raises(psycopg.errors.RaiseException, match="append-only"):
             host.sql(sql)
 
 
-def test_a_store_that_only_reads_writes_nothing(host, writer):
-    writer(host.open(), RUN).release()
+def test_a_store_that_only_reads_writes_nothing(host, open_writer):
+    open_writer(host.open(), RUN).release()
     with PostgresStore(host.url, host.home, host.schema, only_reads=True) as reader:
         assert [record.seq for record in reader.read(RUN)] == [0]
         with pytest.raises(StoreFailed, match="read-only transaction"):
@@ -131,8 +131,8 @@ def short(monkeypatch):
 
 
 @pytest.mark.usefixtures("short")
-def test_a_session_is_renewed_while_its_process_lives(host, writer):
-    chain = writer(host.open(), RUN)
+def test_a_session_is_renewed_while_its_process_lives(host, open_writer):
+    chain = open_writer(host.open(), RUN)
     until = time.monotonic() + 1.5
     while time.monotonic() < until:
         with pytest.raises(Locked):
@@ -140,8 +140,8 @@ def test_a_session_is_renewed_while_its_process_lives(host, writer):
     assert chain.note().seq == 1
 
 
-def test_a_process_that_was_frozen_writes_nothing_after_the_thaw(host, writer):
-    chain = writer(host.open(), RUN)
+def test_a_process_that_was_frozen_writes_nothing_after_the_thaw(host, open_writer):
+    chain = open_writer(host.open(), RUN)
     host.lose_locks()  # as when it is not renewed in time
     child = RunId(f"{RUN}/child")
     chain.store.create(child, "a child", "drill", chain.make(RecordType.RUN_CREATED))
@@ -157,8 +157,8 @@ def test_a_process_that_was_frozen_writes_nothing_after_the_thaw(host, writer):
     assert host.open().acquire(RUN, "again").token == 2
 
 
-def test_the_owner_on_another_host_is_named_with_the_time_when_the_run_is_free(host, writer):
-    writer(host.open(), RUN)
+def test_the_owner_on_another_host_is_named_with_the_time_when_the_run_is_free(host, open_writer):
+    open_writer(host.open(), RUN)
     for name in ("host", "boot_id"):
         host.sql(
             "UPDATE runs SET owner = replace(owner, %s, %s)", f'"{name}": "', f'"{name}": "other-'
@@ -169,8 +169,8 @@ def test_the_owner_on_another_host_is_named_with_the_time_when_the_run_is_free(h
         host.open().end_owner(RUN)
 
 
-def test_a_process_that_was_killed_on_this_host_has_no_run(host, writer):
-    writer(host.open(), RUN)
+def test_a_process_that_was_killed_on_this_host_has_no_run(host, open_writer):
+    open_writer(host.open(), RUN)
     ended = 2**22 + 1  # no process has this number
     host.sql(
         "UPDATE runs SET owner = replace(owner, %s, %s)", f'"pid": {os.getpid()}', f'"pid": {ended}'
@@ -182,9 +182,9 @@ def test_a_process_that_was_killed_on_this_host_has_no_run(host, writer):
 # failures
 
 
-def test_after_a_lost_connection_the_store_refuses_everything(host, writer):
+def test_after_a_lost_connection_the_store_refuses_everything(host, open_writer):
     store = host.open()
-    chain = writer(store, RUN)
+    chain = open_writer(store, RUN)
     host.sql("SELECT pg_terminate_backend(%s)", store._database._db.info.backend_pid)
     with pytest.raises(StoreFailed, match="not known whether it was saved"):
         chain.note()
@@ -194,8 +194,8 @@ def test_after_a_lost_connection_the_store_refuses_everything(host, writer):
     assert host.open().head(RUN) == chain.head
 
 
-def test_a_server_that_crashes_keeps_every_append(host, postgres, writer):
-    chain = writer(host.open(), RUN)
+def test_a_server_that_crashes_keeps_every_append(host, postgres, open_writer):
+    chain = open_writer(host.open(), RUN)
     wrote = [chain.note(n=n) for n in range(20)]
     postgres.stop()
     with pytest.raises(StoreFailed):
@@ -213,9 +213,9 @@ def test_an_object_is_given_as_a_file_of_this_host(host):
     assert path.read_bytes() == b"a plan"
 
 
-def test_appends_go_on_after_the_prepared_statements_were_removed(host, writer):
+def test_appends_go_on_after_the_prepared_statements_were_removed(host, open_writer):
     store = host.open()
-    chain = writer(store, RUN)
+    chain = open_writer(store, RUN)
     wrote = [chain.note()]
     store._database._db.execute("DEALLOCATE ALL")
     wrote.append(chain.note())

@@ -36,11 +36,11 @@ def raw(home: Path) -> sqlite3.Connection:
     return sqlite3.connect(home / "drengine.db", isolation_level=None)
 
 
-def test_everything_in_a_home_is_for_its_owner_only(home, draft):
+def test_everything_in_a_home_is_for_its_owner_only(home, make_draft):
     before = os.umask(0)
     try:
         with SqliteStore(home) as store:
-            store.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED))
+            store.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED))
             lease = store.acquire(RUN, "the test")
             sha256 = store.put_object(b"large")
             assert mode_of(home) == 0o700
@@ -86,9 +86,9 @@ def test_the_settings_that_durability_rests_on_are_in_force(home):
         assert db.execute("PRAGMA user_version").fetchone()[0] == sqlite.VERSION
 
 
-def test_records_cannot_be_changed_or_removed_by_sql(home, writer):
+def test_records_cannot_be_changed_or_removed_by_sql(home, open_writer):
     with SqliteStore(home) as store:
-        writer(store, RUN).note()
+        open_writer(store, RUN).note()
         before = list(store.lines(RUN))
     with closing(raw(home)) as db:
         for sql in ("DELETE FROM records", "UPDATE records SET place = place + 10"):
@@ -98,9 +98,9 @@ def test_records_cannot_be_changed_or_removed_by_sql(home, writer):
         assert list(store.lines(RUN)) == before
 
 
-def test_a_store_is_read_again_by_a_new_object(home, writer):
+def test_a_store_is_read_again_by_a_new_object(home, open_writer):
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         wrote = [chain.note(n=n) for n in range(3)]
     with SqliteStore(home) as store:
         assert list(store.read(RUN))[1:] == wrote
@@ -117,9 +117,9 @@ def test_a_file_of_a_newer_version_is_refused_and_not_touched(home):
     assert (home / "drengine.db").read_bytes() == before
 
 
-def test_the_runs_of_a_store_do_not_meet_at_their_ends(home, writer):
+def test_the_runs_of_a_store_do_not_meet_at_their_ends(home, open_writer):
     with SqliteStore(home) as store:
-        chains = [writer(store, f"r-{n:012x}") for n in range(3)]
+        chains = [open_writer(store, f"r-{n:012x}") for n in range(3)]
         for n in range(2):
             for chain in reversed(chains):
                 chain.note(n=n)
@@ -216,9 +216,9 @@ class Failing:
 
 @pytest.mark.parametrize("word", ["BEGIN", "INSERT INTO records", "UPDATE runs", "COMMIT"])
 @pytest.mark.parametrize("rolls_back", [False, True])
-def test_after_a_failed_statement_the_store_refuses_everything(home, writer, word, rolls_back):
+def test_after_a_failed_statement_the_store_refuses_everything(home, open_writer, word, rolls_back):
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         chain.note(n=1)
         failing = Failing(store._database.db, word, rolls_back=rolls_back and word != "BEGIN")
         store._database.db = failing
@@ -238,12 +238,12 @@ def test_after_a_failed_statement_the_store_refuses_everything(home, writer, wor
                 refused()
     with SqliteStore(home) as store:
         assert [record.body.get("n") for record in store.read(RUN)] == [None, 1]
-        assert writer(store, RUN).note(n=2).seq == 2
+        assert open_writer(store, RUN).note(n=2).seq == 2
 
 
-def test_a_run_that_could_not_be_taken_is_not_held(home, writer):
+def test_a_run_that_could_not_be_taken_is_not_held(home, open_writer):
     with SqliteStore(home) as store, SqliteStore(home) as other:
-        writer(store, RUN).release()
+        open_writer(store, RUN).release()
         store._database.db = Failing(store._database.db, "UPDATE runs SET token")
         with pytest.raises(StoreFailed):
             store.acquire(RUN, "x")
@@ -251,12 +251,12 @@ def test_a_run_that_could_not_be_taken_is_not_held(home, writer):
         assert other.acquire(RUN, "other").token == 2
 
 
-def test_a_failed_sync_of_an_object_stops_the_store(home, writer, monkeypatch):
+def test_a_failed_sync_of_an_object_stops_the_store(home, open_writer, monkeypatch):
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         monkeypatch.setattr(objects, "write_whole", full)
         with pytest.raises(StoreFailed, match="keeping an object failed"):
             store.put_object(b"x")
@@ -272,17 +272,17 @@ def test_a_closed_store_says_that_it_was_closed(home):
         store.runs()
 
 
-def test_an_error_that_is_not_of_the_store_leaves_it_usable(home, writer):
+def test_an_error_that_is_not_of_the_store_leaves_it_usable(home, open_writer):
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         with pytest.raises(OverflowError):
             store.set_status(chain.lease, "waiting", 1 << 70)
         assert chain.note().seq == 1
 
 
-def test_threads_take_turns(home, writer):
+def test_threads_take_turns(home, open_writer):
     with SqliteStore(home) as store:
-        chains = [writer(store, f"r-{n:012x}") for n in range(4)]
+        chains = [open_writer(store, f"r-{n:012x}") for n in range(4)]
         threads = [
             threading.Thread(target=lambda c=c: [c.note(n=n) for n in range(25)]) for c in chains
         ]
@@ -293,10 +293,10 @@ def test_threads_take_turns(home, writer):
         assert [store.head(chain.run).seq for chain in chains] == [25] * 4
 
 
-def test_a_damaged_page_is_an_error_of_the_store(home, writer, draft):
+def test_a_damaged_page_is_an_error_of_the_store(home, open_writer, make_draft):
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
-        chain.append(*(draft(text="x" * 3000) for _ in range(50)))
+        chain = open_writer(store, RUN)
+        chain.append(*(make_draft(text="x" * 3000) for _ in range(50)))
     path = home / "drengine.db"
     content = bytearray(path.read_bytes())
     for page in range(12, len(content) // 4096, 3):
@@ -315,11 +315,11 @@ def test_a_changed_document_is_damage(home):
         store.get_document(RUN, "plan")
 
 
-def test_a_changed_signal_is_damage(home, writer):
+def test_a_changed_signal_is_damage(home, open_writer):
     from drengine.engine.state.records import Signal
 
     with SqliteStore(home) as store:
-        writer(store, RUN)
+        open_writer(store, RUN)
         store.put_signal(Signal("s-1", RUN, "approve", "operator:ada", {}, 1))
     with closing(raw(home)) as db:
         db.execute("UPDATE signals SET body = ?", (b"{",))
@@ -327,9 +327,9 @@ def test_a_changed_signal_is_damage(home, writer):
         store.peek_signals(RUN)
 
 
-def test_a_head_that_was_moved_back_in_the_file_is_refused(home, writer):
+def test_a_head_that_was_moved_back_in_the_file_is_refused(home, open_writer):
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         old = chain.head
         chain.note()
     with closing(raw(home)) as db:
@@ -340,22 +340,26 @@ def test_a_head_that_was_moved_back_in_the_file_is_refused(home, writer):
             store.append(lease, Head(old.seq, old.sha256), [chain.make()])
 
 
-def test_only_the_first_append_of_a_lease_has_to_hash_the_line_before(home, writer, monkeypatch):
+def test_only_the_first_append_of_a_lease_has_to_hash_the_line_before(
+    home, open_writer, monkeypatch
+):
     looks = []
     look = tables.checked_end
     monkeypatch.setattr(tables, "checked_end", lambda db, run: looks.append(run) or look(db, run))
     with SqliteStore(home) as store:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         looks.clear()
         for n in range(3):
             chain.note(n=n)
         assert looks == [RUN]
 
 
-def test_the_wait_for_another_writer_is_bounded_and_ends_in_a_failure(home, writer, monkeypatch):
+def test_the_wait_for_another_writer_is_bounded_and_ends_in_a_failure(
+    home, open_writer, monkeypatch
+):
     monkeypatch.setitem(sqlite._SETTINGS, "busy_timeout", 50)
     with SqliteStore(home) as store, closing(raw(home)) as other:
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         other.execute("BEGIN IMMEDIATE")
         with pytest.raises(StoreFailed, match="locked"):
             chain.note()

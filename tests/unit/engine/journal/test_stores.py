@@ -24,9 +24,9 @@ def signal(id_: str, run: RunId = RUN, kind: str = "approve") -> Signal:
 # creating
 
 
-def test_a_created_run_has_record_0(store, draft):
+def test_a_created_run_has_record_0(store, make_draft):
     assert not store.exists(RUN)
-    head = store.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED, plan="p"))
+    head = store.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED, plan="p"))
     assert store.exists(RUN)
     assert store.head(RUN) == head
     (record,) = store.read(RUN)
@@ -34,36 +34,38 @@ def test_a_created_run_has_record_0(store, draft):
     assert Head(0, record.sha256) == head
 
 
-def test_the_same_genesis_again_changes_nothing_and_tells_the_end(store, draft, writer, later):
-    first_record = draft(RecordType.RUN_CREATED, plan="p", list=(1, 2))
+def test_the_same_genesis_again_changes_nothing_and_tells_the_end(
+    store, make_draft, open_writer, a_minute_later
+):
+    first_record = make_draft(RecordType.RUN_CREATED, plan="p", list=(1, 2))
     store.create(RUN, "a title", "drill", first_record)
-    end = writer(store, RUN)
+    end = open_writer(store, RUN)
     end.note(x=1)
     before = list(store.lines(RUN))
-    assert store.create(RUN, "another title", "drill", later(first_record)) == end.head
+    assert store.create(RUN, "another title", "drill", a_minute_later(first_record)) == end.head
     assert list(store.lines(RUN)) == before
 
 
-def test_another_genesis_is_refused_and_changes_nothing(store, draft):
-    store.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED, plan="p"))
+def test_another_genesis_is_refused_and_changes_nothing(store, make_draft):
+    store.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED, plan="p"))
     before = list(store.lines(RUN))
     with pytest.raises(Locked, match="exists with a different first record"):
-        store.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED, plan="q"))
+        store.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED, plan="q"))
     assert list(store.lines(RUN)) == before
 
 
-def test_a_run_begins_with_nothing_but_its_creation(store, draft):
+def test_a_run_begins_with_nothing_but_its_creation(store, make_draft):
     with pytest.raises(JournalError, match=r"would be note, expected run\.created"):
-        store.create(RUN, "a title", "drill", draft(RecordType.NOTE))
+        store.create(RUN, "a title", "drill", make_draft(RecordType.NOTE))
     assert not store.exists(RUN)
 
 
 @pytest.mark.parametrize(
     "bad", ["", "../x", "r-1/", "/r-1", "r-1//x", "r 1", "-r", "r" * 201, "r\n"]
 )
-def test_a_run_id_that_is_not_fit_for_a_file_name_is_refused(store, draft, bad):
+def test_a_run_id_that_is_not_fit_for_a_file_name_is_refused(store, make_draft, bad):
     with pytest.raises(JournalError, match="run id"):
-        store.create(RunId(bad), "a title", "drill", draft(RecordType.RUN_CREATED))
+        store.create(RunId(bad), "a title", "drill", make_draft(RecordType.RUN_CREATED))
     assert not store.exists(RunId(bad))
 
 
@@ -84,9 +86,12 @@ def test_asking_for_a_run_that_is_not_there_says_so(store, ask):
 # appending and reading
 
 
-def test_appended_records_are_read_back_as_they_were_returned(store, writer, draft):
-    chain = writer(store, RUN)
-    wrote = [*chain.append(draft(a=1), draft(b=(1, {"z": 1, "a": None}))), chain.note(ü="…")]
+def test_appended_records_are_read_back_as_they_were_returned(store, open_writer, make_draft):
+    chain = open_writer(store, RUN)
+    wrote = [
+        *chain.append(make_draft(a=1), make_draft(b=(1, {"z": 1, "a": None}))),
+        chain.note(ü="…"),
+    ]
     assert [record.seq for record in wrote] == [1, 2, 3]
     assert list(store.read(RUN))[1:] == wrote
     assert store.head(RUN) == chain.head
@@ -94,8 +99,8 @@ def test_appended_records_are_read_back_as_they_were_returned(store, writer, dra
     assert list(wrote[1].body["b"][1]) == ["a", "z"]
 
 
-def test_each_record_can_be_read_alone(store, writer):
-    chain = writer(store, RUN)
+def test_each_record_can_be_read_alone(store, open_writer):
+    chain = open_writer(store, RUN)
     chain.note(x=1)
     chain.note(x=2)
     assert [store.record(RUN, seq) for seq in range(3)] == list(store.read(RUN))
@@ -103,16 +108,16 @@ def test_each_record_can_be_read_alone(store, writer):
 
 
 @pytest.mark.parametrize("seq", [2, 3])
-def test_a_record_after_the_end_is_missing(store, writer, seq):
-    writer(store, RUN).note()
+def test_a_record_after_the_end_is_missing(store, open_writer, seq):
+    open_writer(store, RUN).note()
     with pytest.raises(JournalDamaged, match="record 2: is missing"):
         store.record(RUN, seq)
 
 
 @pytest.mark.parametrize("seq", [0, 1, 2])
 @pytest.mark.parametrize("line", [None, b"{}\n"])
-def test_a_record_that_is_read_alone_is_checked(host, store, writer, seq, line):
-    chain = writer(store, RUN)
+def test_a_record_that_is_read_alone_is_checked(host, store, open_writer, seq, line):
+    chain = open_writer(store, RUN)
     chain.note(x=1)
     chain.note(x=2)
     host.damage(RUN, seq, line)
@@ -120,8 +125,8 @@ def test_a_record_that_is_read_alone_is_checked(host, store, writer, seq, line):
         store.record(RUN, seq)
 
 
-def test_lines_are_the_bytes_that_were_hashed(store, writer):
-    chain = writer(store, RUN)
+def test_lines_are_the_bytes_that_were_hashed(store, open_writer):
+    chain = open_writer(store, RUN)
     chain.note(x=1)
     chain.note(x=2)
     lines = list(store.lines(RUN))
@@ -130,43 +135,43 @@ def test_lines_are_the_bytes_that_were_hashed(store, writer):
     assert [record.prev for record in records[1:]] == [sha256_hex(line) for line in lines[:-1]]
 
 
-def test_reading_begins_behind_a_record(store, writer):
-    chain = writer(store, RUN)
+def test_reading_begins_behind_a_record(store, open_writer):
+    chain = open_writer(store, RUN)
     for n in range(5):
         chain.note(n=n)
     assert [record.seq for record in store.read(RUN, after=3)] == [4, 5]
     assert list(store.read(RUN, after=5)) == []
 
 
-def test_reading_behind_a_record_that_is_not_there_is_damage(store, writer):
-    writer(store, RUN).note()
+def test_reading_behind_a_record_that_is_not_there_is_damage(store, open_writer):
+    open_writer(store, RUN).note()
     with pytest.raises(JournalDamaged, match="record 7: is missing: the chain ends at record 1"):
         list(store.read(RUN, after=7))
 
 
-def test_a_reader_sees_the_chain_as_it_was_when_it_began(store, writer):
-    chain = writer(store, RUN)
+def test_a_reader_sees_the_chain_as_it_was_when_it_began(store, open_writer):
+    chain = open_writer(store, RUN)
     chain.note(n=1)
     reading = store.read(RUN)
     chain.note(n=2)
     assert [record.seq for record in reading] == [0, 1]
 
 
-def test_a_long_chain_is_read_whole(store, writer, draft):
-    chain = writer(store, RUN)
-    chain.append(*(draft(n=n) for n in range(400)))
+def test_a_long_chain_is_read_whole(store, open_writer, make_draft):
+    chain = open_writer(store, RUN)
+    chain.append(*(make_draft(n=n) for n in range(400)))
     assert [record.seq for record in store.read(RUN)] == list(range(401))
 
 
-def test_an_append_at_a_head_that_is_not_the_end_is_refused(store, writer, draft):
-    chain = writer(store, RUN)
+def test_an_append_at_a_head_that_is_not_the_end_is_refused(store, open_writer, make_draft):
+    chain = open_writer(store, RUN)
     old = chain.head
     chain.note(n=1)
     before = list(store.lines(RUN))
     with pytest.raises(JournalDamaged, match=r"ends at record 1 .* expected record 0"):
-        store.append(chain.lease, old, [draft(n=2)])
+        store.append(chain.lease, old, [make_draft(n=2)])
     with pytest.raises(JournalDamaged, match="expected record 1 \\(ffff"):
-        store.append(chain.lease, Head(1, "f" * 64), [draft(n=2)])
+        store.append(chain.lease, Head(1, "f" * 64), [make_draft(n=2)])
     assert list(store.lines(RUN)) == before
 
 
@@ -180,10 +185,10 @@ def test_an_append_at_a_head_that_is_not_the_end_is_refused(store, writer, draft
     ],
 )
 def test_a_draft_that_cannot_be_written_takes_none_of_its_batch_in(
-    store, writer, draft, body, reason
+    store, open_writer, make_draft, body, reason
 ):
-    chain = writer(store, RUN)
-    good, bad = draft(n=1), draft()
+    chain = open_writer(store, RUN)
+    good, bad = make_draft(n=1), make_draft()
     object.__setattr__(bad, "body", body)
     with pytest.raises(JournalError, match=reason):
         chain.append(good, bad)
@@ -191,15 +196,15 @@ def test_a_draft_that_cannot_be_written_takes_none_of_its_batch_in(
     assert chain.note(n=2).seq == 1
 
 
-def test_a_second_creation_is_not_a_record(store, writer, draft):
-    chain = writer(store, RUN)
+def test_a_second_creation_is_not_a_record(store, open_writer, make_draft):
+    chain = open_writer(store, RUN)
     with pytest.raises(JournalError, match=r"run\.created does not belong there"):
-        chain.append(draft(RecordType.RUN_CREATED))
+        chain.append(make_draft(RecordType.RUN_CREATED))
     assert store.head(RUN).seq == 0
 
 
-def test_an_empty_append_changes_nothing(store, writer):
-    chain = writer(store, RUN)
+def test_an_empty_append_changes_nothing(store, open_writer):
+    chain = open_writer(store, RUN)
     assert list(store.append(chain.lease, chain.head, [])) == []
     assert store.head(RUN) == chain.head
 
@@ -208,8 +213,8 @@ def test_an_empty_append_changes_nothing(store, writer):
 
 
 @pytest.fixture
-def damaged_chain(host, store, writer):
-    chain = writer(store, RUN)
+def damaged_chain(host, store, open_writer):
+    chain = open_writer(store, RUN)
     for n in range(4):
         chain.note(n=n)
     chain.release()
@@ -224,7 +229,7 @@ def test_a_changed_record_is_refused_by_number_and_stays(damaged_chain):
     assert list(store.lines(RUN))[2] != lines[2]
 
 
-def test_a_changed_last_record_is_refused_to_readers_and_writers(damaged_chain, draft):
+def test_a_changed_last_record_is_refused_to_readers_and_writers(damaged_chain, make_draft):
     host, store, lines = damaged_chain
     head = store.head(RUN)
     host.damage(RUN, 4, lines[4].replace(b'"n":3', b'"n":7'))
@@ -234,16 +239,16 @@ def test_a_changed_last_record_is_refused_to_readers_and_writers(damaged_chain, 
         store.head(RUN)
     lease = store.acquire(RUN, "x")
     with pytest.raises(JournalDamaged, match="record 4"):
-        store.append(lease, head, [draft()])
+        store.append(lease, head, [make_draft()])
     assert len(list(store.lines(RUN))) == len(lines)
 
 
 @pytest.mark.parametrize("is_new", [False, True], ids=["same lease", "new lease"])
 @pytest.mark.parametrize("line", [b"", b"{}\n", None])
 def test_a_last_line_that_is_another_now_is_noticed_by_the_next_append(
-    host, store, writer, draft, line, is_new
+    host, store, open_writer, make_draft, line, is_new
 ):
-    chain = writer(store, RUN)
+    chain = open_writer(store, RUN)
     chain.note(n=1)
     lease = chain.lease
     if is_new:
@@ -251,7 +256,7 @@ def test_a_last_line_that_is_another_now_is_noticed_by_the_next_append(
         lease = store.acquire(RUN, "x")
     host.damage(RUN, 1, line)
     with pytest.raises(JournalDamaged, match="record 1"):
-        store.append(lease, chain.head, [draft()])
+        store.append(lease, chain.head, [make_draft()])
     assert len(list(store.lines(RUN))) == (1 if line is None else 2)
 
 
@@ -262,7 +267,7 @@ def test_a_missing_record_is_refused(damaged_chain):
         list(store.read(RUN))
 
 
-def test_a_missing_tail_is_refused_because_the_store_keeps_the_head(damaged_chain, draft):
+def test_a_missing_tail_is_refused_because_the_store_keeps_the_head(damaged_chain, make_draft):
     host, store, _ = damaged_chain
     head = store.head(RUN)
     host.damage(RUN, 4, None)
@@ -270,7 +275,7 @@ def test_a_missing_tail_is_refused_because_the_store_keeps_the_head(damaged_chai
         list(store.read(RUN))
     lease = store.acquire(RUN, "x")
     with pytest.raises(JournalDamaged, match="record 4"):
-        store.append(lease, head, [draft()])
+        store.append(lease, head, [make_draft()])
 
 
 def test_a_swapped_pair_is_refused(damaged_chain):
@@ -281,9 +286,9 @@ def test_a_swapped_pair_is_refused(damaged_chain):
         list(store.read(RUN))
 
 
-def test_a_record_of_another_run_is_refused(damaged_chain, writer):
+def test_a_record_of_another_run_is_refused(damaged_chain, open_writer):
     host, store, _ = damaged_chain
-    other = writer(store, OTHER)
+    other = open_writer(store, OTHER)
     for n in range(4):
         other.note(n=n)
     host.damage(RUN, 2, list(store.lines(OTHER))[2])
@@ -294,73 +299,73 @@ def test_a_record_of_another_run_is_refused(damaged_chain, writer):
 # leases
 
 
-def test_only_one_process_holds_a_run_and_the_refusal_names_it(host, writer):
+def test_only_one_process_holds_a_run_and_the_refusal_names_it(host, open_writer):
     first, second = host.open(), host.open()
-    writer(first, RUN)
+    open_writer(first, RUN)
     with pytest.raises(Locked, match="locked by a running process: the test") as refused:
         second.acquire(RUN, "another")
     assert refused.value.hint == f"drengine status {RUN}"
     assert "the test" in second.living_owner(RUN)
 
 
-def test_a_process_that_holds_a_run_cannot_take_it_twice(store, writer):
-    chain = writer(store, RUN)
+def test_a_process_that_holds_a_run_cannot_take_it_twice(store, open_writer):
+    chain = open_writer(store, RUN)
     with pytest.raises(Locked):
         store.acquire(RUN, "again")
     assert chain.note().seq == 1
 
 
-def test_tokens_increase_with_every_acquisition(host, writer):
+def test_tokens_increase_with_every_acquisition(host, open_writer):
     tokens = []
     for _ in range(3):
         store = host.open()
-        chain = writer(store, RUN)
+        chain = open_writer(store, RUN)
         tokens.append(chain.lease.token)
         chain.release()
     assert tokens == sorted(set(tokens))
 
 
-def test_a_released_run_has_no_owner_and_can_be_taken(host, writer):
+def test_a_released_run_has_no_owner_and_can_be_taken(host, open_writer):
     first, second = host.open(), host.open()
-    chain = writer(first, RUN)
+    chain = open_writer(first, RUN)
     chain.release()
     chain.release()
     assert second.living_owner(RUN) is None
     second.acquire(RUN, "another")
 
 
-def test_releasing_an_old_lease_does_not_give_a_new_one_back(host, writer):
+def test_releasing_an_old_lease_does_not_give_a_new_one_back(host, open_writer):
     first, second = host.open(), host.open()
-    old = writer(first, RUN)
+    old = open_writer(first, RUN)
     old.release()
-    new = writer(first, RUN)
+    new = open_writer(first, RUN)
     first.release(old.lease)
     with pytest.raises(Locked):
         second.acquire(RUN, "another")
     assert new.note().seq == 1
 
 
-def test_a_closed_store_holds_nothing(host, writer):
+def test_a_closed_store_holds_nothing(host, open_writer):
     first, second = host.open(), host.open()
-    writer(first, RUN)
+    open_writer(first, RUN)
     first.close()
     assert second.acquire(RUN, "another").owner == "another"
 
 
-def test_a_lease_that_was_given_back_appends_nothing(store, writer):
-    chain = writer(store, RUN)
+def test_a_lease_that_was_given_back_appends_nothing(store, open_writer):
+    chain = open_writer(store, RUN)
     chain.release()
     with pytest.raises(Fenced, match="was released"):
         chain.note()
     assert store.head(RUN).seq == 0
 
 
-def test_an_owner_that_was_overtaken_is_fenced_everywhere(host, writer):
+def test_an_owner_that_was_overtaken_is_fenced_everywhere(host, open_writer):
     first, second = host.open(), host.open()
-    old = writer(first, RUN)
+    old = open_writer(first, RUN)
     old.note(by="old")
     host.lose_locks()
-    new = writer(second, RUN)
+    new = open_writer(second, RUN)
     first.put_signal(signal("s-1"))
     for refused in (
         lambda: old.note(by="old again"),
@@ -376,19 +381,19 @@ def test_an_owner_that_was_overtaken_is_fenced_everywhere(host, writer):
     assert len(second.peek_signals(RUN)) == 1
 
 
-def test_a_child_has_a_lock_of_its_own(host, writer):
+def test_a_child_has_a_lock_of_its_own(host, open_writer):
     first, second = host.open(), host.open()
-    writer(first, RUN)
-    child = writer(second, CHILD)
+    open_writer(first, RUN)
+    child = open_writer(second, CHILD)
     assert child.note().run == CHILD
 
 
 # listing
 
 
-def test_a_listing_can_be_limited_to_roots_or_to_one_run_with_its_children(store, writer):
+def test_a_listing_can_be_limited_to_roots_or_to_one_run_with_its_children(store, open_writer):
     for run in (RUN, OTHER, f"{RUN}/a"):
-        writer(store, run)
+        open_writer(store, run)
     assert [row.run for row in store.runs(RUN)] == [RUN, f"{RUN}/a"]
     assert [row.run for row in store.roots(routine=False, only_open=True)] == [OTHER, RUN]
     assert [row.run for row in store.roots(routine=False, limit=1)] == [OTHER]
@@ -396,12 +401,12 @@ def test_a_listing_can_be_limited_to_roots_or_to_one_run_with_its_children(store
     assert store.search_first_records(b"", with_routine=False) == [RUN, OTHER]
 
 
-def test_runs_are_listed_newest_first_with_children_behind_their_parents(store, writer):
-    writer(store, RUN)
-    writer(store, OTHER)
-    writer(store, "r-0123456789ab/b")
-    writer(store, "r-0123456789ab/a")
-    chain = writer(store, "r-0123456789ab/a/deep")
+def test_runs_are_listed_newest_first_with_children_behind_their_parents(store, open_writer):
+    open_writer(store, RUN)
+    open_writer(store, OTHER)
+    open_writer(store, "r-0123456789ab/b")
+    open_writer(store, "r-0123456789ab/a")
+    chain = open_writer(store, "r-0123456789ab/a/deep")
     chain.note()
     rows = store.runs()
     assert [row.run for row in rows] == [
@@ -415,8 +420,8 @@ def test_runs_are_listed_newest_first_with_children_behind_their_parents(store, 
     assert (rows[1].title, rows[1].run_class) == (f"title of {RUN}", "drill")
 
 
-def test_the_status_is_a_hint_that_touches_no_record(store, writer):
-    chain = writer(store, RUN)
+def test_the_status_is_a_hint_that_touches_no_record(store, open_writer):
+    chain = open_writer(store, RUN)
     store.set_status(chain.lease, "waiting", 1234)
     (row,) = store.runs()
     assert (row.status, row.wake_at_ms, row.head) == ("waiting", 1234, chain.head)
@@ -427,9 +432,9 @@ def test_the_status_is_a_hint_that_touches_no_record(store, writer):
 # signals
 
 
-def test_signals_are_kept_in_order_of_arrival_until_they_are_deleted(host, writer):
+def test_signals_are_kept_in_order_of_arrival_until_they_are_deleted(host, open_writer):
     first, second = host.open(), host.open()
-    chain = writer(first, RUN)
+    chain = open_writer(first, RUN)
     for id_ in ("s-2", "s-1", "s-3"):
         second.put_signal(signal(id_))
     assert [each.id for each in first.peek_signals(RUN)] == ["s-2", "s-1", "s-3"]
@@ -438,16 +443,16 @@ def test_signals_are_kept_in_order_of_arrival_until_they_are_deleted(host, write
     assert first.head(RUN) == chain.head
 
 
-def test_the_same_signal_again_changes_nothing(store, writer):
-    writer(store, RUN)
+def test_the_same_signal_again_changes_nothing(store, open_writer):
+    open_writer(store, RUN)
     store.put_signal(signal("s-1"))
     store.put_signal(signal("s-1", kind="reject"))
     assert list(store.peek_signals(RUN)) == [signal("s-1")]
 
 
-def test_signals_of_one_run_are_not_those_of_another(store, writer):
-    writer(store, RUN)
-    chain = writer(store, OTHER)
+def test_signals_of_one_run_are_not_those_of_another(store, open_writer):
+    open_writer(store, RUN)
+    chain = open_writer(store, OTHER)
     store.put_signal(signal("s-1"))
     store.put_signal(signal("s-1", OTHER))
     store.delete_signals(chain.lease, ["s-1"])
@@ -461,11 +466,11 @@ def test_a_signal_to_a_run_that_is_not_there_is_refused(store):
     assert list(store.peek_signals(RUN)) == []
 
 
-def test_a_child_may_be_sent_a_signal_before_it_is_created(store, writer):
-    writer(store, RUN)
+def test_a_child_may_be_sent_a_signal_before_it_is_created(store, open_writer):
+    open_writer(store, RUN)
     store.put_signal(signal("s-1", CHILD, kind="cancel"))
     assert [each.id for each in store.peek_signals(CHILD)] == ["s-1"]
-    child = writer(store, CHILD)
+    child = open_writer(store, CHILD)
     assert list(store.peek_signals(CHILD)) == [signal("s-1", CHILD, kind="cancel")]
     store.delete_signals(child.lease, ["s-1"])
     assert list(store.peek_signals(CHILD)) == []
@@ -503,20 +508,22 @@ def fill(size: int) -> dict:
         ({"kind": "x" * 513}, "have 1 to 512 characters"),
     ],
 )
-def test_a_signal_that_no_record_can_hold_is_refused_at_the_door(store, writer, odd, why):
-    writer(store, RUN)
+def test_a_signal_that_no_record_can_hold_is_refused_at_the_door(store, open_writer, odd, why):
+    open_writer(store, RUN)
     with pytest.raises(InputError, match=f"{why}.*nothing was submitted"):
         store.put_signal(replace(signal("s-1"), **odd))
     assert list(store.peek_signals(RUN)) == []
 
 
 @pytest.mark.parametrize("body", [fill(MAX_SIGNAL_BYTES), nested(32)])
-def test_what_the_door_just_takes_fits_into_a_record_that_quotes_it(store, writer, draft, body):
-    chain = writer(store, RUN)
+def test_what_the_door_just_takes_fits_into_a_record_that_quotes_it(
+    store, open_writer, make_draft, body
+):
+    chain = open_writer(store, RUN)
     store.put_signal(replace(signal("s-1"), body=body))
     (taken,) = store.peek_signals(RUN)
     said = {"ignored": "reject", "why": "", "said": taken.body}
-    (record,) = chain.append(draft(**said, error={"message": str(taken.body.get("reason"))}))
+    (record,) = chain.append(make_draft(**said, error={"message": str(taken.body.get("reason"))}))
     assert record.body["said"] == body
     assert list(store.read(RUN))[-1] == record
 
@@ -528,9 +535,9 @@ GROUP = "/subscriptions/s/failovergroups/g1"
 THIRD = "/subscriptions/s/failovergroups/g2"
 
 
-def test_a_claimed_target_is_refused_to_another_run_naming_both(host, writer):
+def test_a_claimed_target_is_refused_to_another_run_naming_both(host, open_writer):
     first, second = host.open(), host.open()
-    writer(first, RUN)
+    open_writer(first, RUN)
     first.claim(RUN, [HSM])
     with pytest.raises(
         Locked, match=f"run {OTHER} needs {HSM}, but run {RUN} has reserved it"
@@ -540,17 +547,17 @@ def test_a_claimed_target_is_refused_to_another_run_naming_both(host, writer):
     assert f"drengine cancel {RUN} --reason TEXT" in refused.value.hint
 
 
-def test_a_claim_takes_all_targets_or_none(store, writer):
-    writer(store, RUN)
+def test_a_claim_takes_all_targets_or_none(store, open_writer):
+    open_writer(store, RUN)
     store.claim(RUN, [HSM])
     with pytest.raises(Locked):
         store.claim(OTHER, [GROUP, HSM, THIRD])
     store.claim(RunId("r-cccccccccccc"), [GROUP, THIRD])
 
 
-def test_a_run_and_its_family_claim_the_same_target(store, writer):
+def test_a_run_and_its_family_claim_the_same_target(store, open_writer):
     sibling = RunId(f"{RUN}/mi-2")
-    writer(store, RUN)
+    open_writer(store, RUN)
     for run in (RUN, RUN, CHILD, sibling):
         store.claim(run, [HSM])
     store.release_claims(CHILD)
@@ -558,18 +565,18 @@ def test_a_run_and_its_family_claim_the_same_target(store, writer):
         store.claim(OTHER, [HSM])
 
 
-def test_single_targets_of_a_run_and_its_children_can_be_released(store, writer):
-    writer(store, RUN)
+def test_single_targets_of_a_run_and_its_children_can_be_released(store, open_writer):
+    open_writer(store, RUN)
     store.claim(RUN, [HSM])
     store.claim(CHILD, [GROUP, THIRD])
     store.release_claims(RUN, only=[GROUP.lower()])
     assert [store.holders(OTHER, [one]) for one in (HSM, GROUP, THIRD)] == [[RUN], [], [RUN]]
 
 
-def test_releasing_the_claims_of_a_run_releases_those_of_its_children_only(store, writer):
+def test_releasing_the_claims_of_a_run_releases_those_of_its_children_only(store, open_writer):
     lookalike = RunId("r-0123456789ab0")
     for run in (RUN, lookalike):
-        writer(store, run)
+        open_writer(store, run)
     store.claim(RUN, [HSM])
     store.claim(CHILD, [GROUP])
     store.claim(lookalike, [THIRD])
@@ -581,36 +588,38 @@ def test_releasing_the_claims_of_a_run_releases_those_of_its_children_only(store
 
 @pytest.mark.parametrize("end", [RecordType.RUN_FINISHED, RecordType.RUN_CANCELLED])
 @pytest.mark.parametrize("holder", [RUN, CHILD])
-def test_a_run_that_ended_without_releasing_blocks_nobody(store, writer, draft, end, holder):
-    chain = writer(store, RUN)
+def test_a_run_that_ended_without_releasing_blocks_nobody(
+    store, open_writer, make_draft, end, holder
+):
+    chain = open_writer(store, RUN)
     store.claim(holder, [HSM])
     with pytest.raises(Locked):
         store.claim(OTHER, [HSM])
-    chain.append(draft(end))
+    chain.append(make_draft(end))
     store.claim(OTHER, [HSM])
 
 
 @pytest.mark.parametrize("holder", [RUN, CHILD])
 def test_the_claim_of_a_run_whose_process_died_before_record_0_blocks_nobody(
-    host, writer, draft, holder
+    host, open_writer, make_draft, holder
 ):
     host.open().claim(holder, [HSM])
     store = host.open()
     store.claim(OTHER, [HSM])
-    writer(store, OTHER)
+    open_writer(store, OTHER)
     with pytest.raises(Locked, match=f"run {OTHER} has reserved it"):
-        store.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED), [HSM])
+        store.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED), [HSM])
     assert not store.exists(RUN), "a run that could not have its target was not begun"
 
 
-def test_a_run_is_created_together_with_its_claims_or_not_at_all(host, draft):
+def test_a_run_is_created_together_with_its_claims_or_not_at_all(host, make_draft):
     first, second = host.open(), host.open()
-    first.create(RUN, "a title", "drill", draft(RecordType.RUN_CREATED), [HSM])
+    first.create(RUN, "a title", "drill", make_draft(RecordType.RUN_CREATED), [HSM])
     with pytest.raises(Locked, match=f"run {RUN} has reserved it; nothing was changed"):
-        second.create(OTHER, "a title", "drill", draft(RecordType.RUN_CREATED), [GROUP, HSM])
+        second.create(OTHER, "a title", "drill", make_draft(RecordType.RUN_CREATED), [GROUP, HSM])
     assert not second.exists(OTHER)
     third = RunId("r-cccccccccccc")
-    second.create(third, "a title", "drill", draft(RecordType.RUN_CREATED), [GROUP])
+    second.create(third, "a title", "drill", make_draft(RecordType.RUN_CREATED), [GROUP])
     with pytest.raises(Locked, match=f"run {third} has reserved it"):
         first.claim(RUN, [GROUP])
 

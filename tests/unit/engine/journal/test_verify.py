@@ -21,9 +21,9 @@ def reasons(problems) -> list[str]:
 
 
 @pytest.fixture
-def family(origin):
+def family(store_with_run):
     """The store with a run and a finished child, whose leases are free."""
-    return origin
+    return store_with_run
 
 
 def test_a_good_run_has_no_problems(family, folder):
@@ -92,22 +92,22 @@ def test_a_missing_child_is_found_by_what_its_parent_recorded(folder):
     ]
 
 
-def test_a_child_that_goes_on_after_its_end_is_a_problem(family, writer):
-    chain = writer(family, CHILD)
+def test_a_child_that_goes_on_after_its_end_is_a_problem(family, open_writer):
+    chain = open_writer(family, CHILD)
     chain.note(more=1)
     assert reasons(verify.verify_run(family, RUN)) == [
         f"{CHILD}: continues to record 3, but record 2 of {RUN} says that it ends at 2"
     ]
 
 
-def test_a_child_that_was_begun_again_may_go_on(family, writer, draft):
-    parent = writer(family, RUN)
-    parent.append(draft(RecordType.CHILD_STARTED, run=CHILD))
-    child = writer(family, CHILD)
+def test_a_child_that_was_begun_again_may_go_on(family, open_writer, make_draft):
+    parent = open_writer(family, RUN)
+    parent.append(make_draft(RecordType.CHILD_STARTED, run=CHILD))
+    child = open_writer(family, CHILD)
     child.note(more=1)
     assert verify.verify_run(family, RUN) == []
     head = {"seq": child.head.seq, "sha256": child.head.sha256}
-    parent.append(draft(RecordType.CHILD_FINISHED, run=CHILD, **head))
+    parent.append(make_draft(RecordType.CHILD_FINISHED, run=CHILD, **head))
     assert verify.verify_run(family, RUN) == []
 
 
@@ -122,14 +122,16 @@ def test_a_child_that_was_begun_again_may_go_on(family, writer, draft):
         ({"run": CHILD, "seq": 1, "sha256": "0" * 64}, "record 1 is not the one"),
     ],
 )
-def test_a_head_of_a_child_that_is_not_its_head_is_a_problem(family, writer, draft, body, reason):
-    writer(family, RUN).append(draft(RecordType.CHILD_FINISHED, **body))
+def test_a_head_of_a_child_that_is_not_its_head_is_a_problem(
+    family, open_writer, make_draft, body, reason
+):
+    open_writer(family, RUN).append(make_draft(RecordType.CHILD_FINISHED, **body))
     assert any(reason in text for text in reasons(verify.verify_run(family, RUN)))
 
 
-def test_the_heads_of_an_import_are_checked(family, writer, draft):
-    writer(family, RUN).append(
-        draft(RecordType.RUN_IMPORTED, chains=[{"run": CHILD, "seq": 1, "sha256": "0" * 64}])
+def test_the_heads_of_an_import_are_checked(family, open_writer, make_draft):
+    open_writer(family, RUN).append(
+        make_draft(RecordType.RUN_IMPORTED, chains=[{"run": CHILD, "seq": 1, "sha256": "0" * 64}])
     )
     assert reasons(verify.verify_run(family, RUN)) == [
         f"{CHILD}: record 1 is not the one that record 3 of {RUN} names"
@@ -189,13 +191,15 @@ def test_a_folder_without_journals_is_a_problem(tmp_path):
     assert "cannot be read" in str(verify.verify_folder(tmp_path / "absent")[0])
 
 
-def test_grandchildren_are_checked_through_their_parents(writer, draft, tmp_path: Path):
+def test_grandchildren_are_checked_through_their_parents(open_writer, make_draft, tmp_path: Path):
     store = MemoryStore(MemoryDisk())
-    chains = [writer(store, run) for run in (RUN, CHILD, f"{CHILD}/db-1")]
+    chains = [open_writer(store, run) for run in (RUN, CHILD, f"{CHILD}/db-1")]
     for parent, child in ((1, 2), (0, 1)):
         child_chain = chains[child]
         head = {"seq": child_chain.head.seq, "sha256": child_chain.head.sha256}
-        chains[parent].append(draft(RecordType.CHILD_FINISHED, run=str(child_chain.run), **head))
+        chains[parent].append(
+            make_draft(RecordType.CHILD_FINISHED, run=str(child_chain.run), **head)
+        )
     assert verify.verify_run(store, RUN) == []
     chains[2].note(late=1)
     (problem,) = verify.verify_run(store, RUN)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
-from support.two_step_run import RUN, Small
+from support.two_step_run import RUN, TwoStepRun
 
 from drengine.actions.run_command import _describe_success
 from drengine.common.errors import AzureError, Waiting
@@ -31,20 +31,20 @@ RESOLVE = "drengine resolve RUN STEP --absent"
 OTHER_WORDS = "in other words"
 
 
-def stopped_by(error: Exception) -> Small:
-    small = Small()
+def stopped_by(error: Exception) -> TwoStepRun:
+    small = TwoStepRun()
     small.change.answers.append(error)
     small.approve()
     small.drive()
     return small
 
 
-def error_of(small: Small):
+def error_of(small: TwoStepRun):
     (error,) = (step.error for step in read_run(small.store, RUN).root.steps.values() if step.error)
     return error
 
 
-def az_commands(small: Small) -> list[str]:
+def az_commands(small: TwoStepRun) -> list[str]:
     commands = next_commands(read_run(small.store, RUN))
     return [command.text for command in commands if command.text.startswith("az ")]
 
@@ -73,7 +73,7 @@ def test_a_wait_is_routine_only_if_it_was_planned(message, traits):
 
 
 def test_a_failed_verification_has_the_traits_of_its_findings():
-    small = Small()
+    small = TwoStepRun()
     small.change.seen.append(block("outputs", OTHER_WORDS).with_traits(Trait.OUTPUTS_NOT_PRINTED))
     small.approve()
     small.drive()

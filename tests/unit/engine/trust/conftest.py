@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 
 @pytest.fixture
-def make_place():
-    return Place
+def make_gated_run():
+    return GatedRun
 
 
 @pytest.fixture
@@ -17,5 +17,5 @@ def make_person():
 
 
 @pytest.fixture
-def place():
-    return Place(Person("ada", "security-officer"), Person("bruno", "security-officer"))
+def gated_run():
+    return GatedRun(Person("ada", "security-officer"), Person("bruno", "security-officer"))

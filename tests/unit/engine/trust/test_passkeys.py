@@ -46,15 +46,15 @@ def bundled():
     return module
 
 
-def place_of(make_place, *people, pages=(PAGE,), **more):
+def place_of(make_gated_run, *people, pages=(PAGE,), **more):
     register = ApproverRegister(tuple(each.entry for each in people), tuple(pages))
-    return make_place(*people, register=register, **more)
+    return make_gated_run(*people, register=register, **more)
 
 
 @pytest.mark.parametrize("algorithm", MAKERS)
-def test_an_approval_with_a_passkey_counts_like_any_other(make_place, algorithm):
+def test_an_approval_with_a_passkey_counts_like_any_other(make_gated_run, algorithm):
     ada = PasskeyPerson("ada", OFFICER, algorithm=algorithm)
-    record = place_of(make_place, ada).decide(ada)
+    record = place_of(make_gated_run, ada).decide(ada)
     assert record.type is R.GATE_APPROVED, record.body
     assert record.body["signer"] == ada.key.keyid
 
@@ -82,9 +82,11 @@ WRONG = {
 
 
 @pytest.mark.parametrize(("wrong", "why"), WRONG.values(), ids=list(WRONG))
-def test_both_verifiers_refuse_a_passkey_that_was_used_otherwise(make_place, bundled, wrong, why):
+def test_both_verifiers_refuse_a_passkey_that_was_used_otherwise(
+    make_gated_run, bundled, wrong, why
+):
     ada = PasskeyPerson("ada", OFFICER, **wrong)
-    record = place_of(make_place, ada).decide(ada)
+    record = place_of(make_gated_run, ada).decide(ada)
     assert record.type is R.NOTE
     assert why in record.body["why"]
     made, public = ada.signer.sign(b"a decision"), ada.key.public.encode()
@@ -100,18 +102,18 @@ PAGES = {
 
 @pytest.mark.parametrize(("page", "listed", "run_class", "why"), PAGES.values(), ids=list(PAGES))
 def test_a_passkey_counts_only_on_the_pages_of_the_trust_folder(
-    make_place, page, listed, run_class, why
+    make_gated_run, page, listed, run_class, why
 ):
     ada = PasskeyPerson("ada", OFFICER, page=page)
-    record = place_of(make_place, ada, pages=listed, run_class=run_class).decide(ada)
+    record = place_of(make_gated_run, ada, pages=listed, run_class=run_class).decide(ada)
     assert record.type is R.NOTE
     assert why in record.body["why"]
 
 
 @pytest.mark.tools("openssl")
-def test_a_page_on_localhost_counts_in_a_drill(make_place, bundled):
+def test_a_page_on_localhost_counts_in_a_drill(make_gated_run, bundled):
     ada = PasskeyPerson("ada", OFFICER, page=LOCAL)
-    place = place_of(make_place, ada, pages=(LOCAL,), run_class=RunClass.DRILL)
+    place = place_of(make_gated_run, ada, pages=(LOCAL,), run_class=RunClass.DRILL)
     assert place.decide(ada).type is R.GATE_APPROVED
     made, public = ada.signer.sign(b"data"), ada.key.public.encode()
     assert bundled.why_not_passkey(public, made, b"data", [LOCAL], True) == ""
@@ -153,9 +155,9 @@ def test_a_trust_folder_keeps_passkeys_and_addresses(tmp_path, bundled):
         add_or_remove_address(tmp_path, LOCAL, remove=True)
 
 
-def test_a_register_without_pages_has_the_digest_that_it_always_had(place):
-    assert place.register.to_json().keys() == {"schema", "people"}
-    assert place.register.digest == digest(place.register.to_json())
+def test_a_register_without_pages_has_the_digest_that_it_always_had(gated_run):
+    assert gated_run.register.to_json().keys() == {"schema", "people"}
+    assert gated_run.register.digest == digest(gated_run.register.to_json())
 
 
 @pytest.mark.parametrize(

@@ -15,51 +15,51 @@ DAY = 86_400_000
 
 
 @pytest.fixture
-def standing(place):
+def standing(gated_run):
     """What ada signs for all runs of the runbook against this HSM."""
     return Standing(
-        runbook=place.chain.state.first_record["runbook"],
+        runbook=gated_run.chain.state.first_record["runbook"],
         step="agree",
         inputs={"target_hsm": "Contoso"},
-        lab=place.chain.state.first_record["cloud"]["lab"],
+        lab=gated_run.chain.state.first_record["cloud"]["lab"],
         by="ada",
         role="security-officer",
         reason="each night",
-        issued_ms=place.clock.now - DAY,
-        expires_ms=place.clock.now + 30 * DAY,
+        issued_ms=gated_run.clock.now - DAY,
+        expires_ms=gated_run.clock.now + 30 * DAY,
         nonce="a" * 32,
     )
 
 
-def give(place, standing, signer=None):
+def give(gated_run, standing, signer=None):
     """Let the engine use a standing approval, and return the last record."""
-    doc = sign_envelope(standing.to_bytes(), signer or place.people[0].signer).to_json()
-    place.world = replace(place.world, standing=doc)
-    return place.record_signals()
+    doc = sign_envelope(standing.to_bytes(), signer or gated_run.people[0].signer).to_json()
+    gated_run.world = replace(gated_run.world, standing=doc)
+    return gated_run.record_signals()
 
 
-def assert_ended(place, last, why):
+def assert_ended(gated_run, last, why):
     """Assert that the approval did not count, and that the run ended with it."""
     assert last.type is R.RUN_CANCELLED
-    noted = list(place.store.read(place.chain.run))[-2]
+    noted = list(gated_run.store.read(gated_run.chain.run))[-2]
     assert noted.type is R.NOTE
     assert why in noted.body["why"]
 
 
-def test_it_approves_the_gate_that_it_is_for_once(place, standing):
-    record = give(place, standing)
+def test_it_approves_the_gate_that_it_is_for_once(gated_run, standing):
+    record = give(gated_run, standing)
     assert (record.type, record.actor) == (R.GATE_APPROVED, "approver:ada")
     assert record.body["reason"] == "each night"
     assert is_standing(record.body["envelope"])
     assert read_standing(record.body["envelope"])[1] == standing
-    assert place.record_signals().seq == record.seq
+    assert gated_run.record_signals().seq == record.seq
 
 
-def test_it_answers_again_when_the_gate_asks_again(place, standing):
-    give(place, standing)
-    place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
-    place.ask()
-    assert place.record_signals().type is R.GATE_APPROVED
+def test_it_answers_again_when_the_gate_asks_again(gated_run, standing):
+    give(gated_run, standing)
+    gated_run.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
+    gated_run.ask()
+    assert gated_run.record_signals().type is R.GATE_APPROVED
 
 
 @pytest.mark.parametrize(
@@ -76,42 +76,46 @@ def test_it_answers_again_when_the_gate_asks_again(place, standing):
         ({"by": "bruno"}, "names 'bruno', but the key is ada's"),
     ],
 )
-def test_it_counts_for_nothing_else(place, standing, change, why):
-    assert_ended(place, give(place, replace(standing, **change)), why)
+def test_it_counts_for_nothing_else(gated_run, standing, change, why):
+    assert_ended(gated_run, give(gated_run, replace(standing, **change)), why)
 
 
-def test_one_for_a_lab_counts_for_no_real_hsm_and_the_reverse(place, standing):
+def test_one_for_a_lab_counts_for_no_real_hsm_and_the_reverse(gated_run, standing):
     other = replace(standing, lab=not standing.lab)
-    assert_ended(place, give(place, other), "for runs in a lab")
+    assert_ended(gated_run, give(gated_run, other), "for runs in a lab")
 
 
-def test_one_that_somebody_else_signed_does_not_count(place, standing, make_person):
+def test_one_that_somebody_else_signed_does_not_count(gated_run, standing, make_person):
     assert_ended(
-        place, give(place, standing, make_person("eve").signer), "not in the run's trust folder"
+        gated_run,
+        give(gated_run, standing, make_person("eve").signer),
+        "not in the run's trust folder",
     )
 
 
-def test_where_the_gate_warns_a_person_must_look(place, standing):
+def test_where_the_gate_warns_a_person_must_look(gated_run, standing):
     finding = {"rule": "x", "severity": "warn", "message": "2 keys vanished"}
     shown = {"step": "agree", "ask": "", "facts": {}, "findings": [finding]}
     shown |= {"generation": 0, "approvals": 2, "roles": []}
-    place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
-    place.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
-    assert_ended(place, give(place, standing), "the gate finds something: 2 keys vanished")
+    gated_run.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
+    gated_run.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
+    assert_ended(gated_run, give(gated_run, standing), "the gate finds something: 2 keys vanished")
 
 
-def test_where_the_gate_has_a_mark_a_person_must_look(place, standing):
+def test_where_the_gate_has_a_mark_a_person_must_look(gated_run, standing):
     mark = {"kind": "edit", "name": "container_url", "value": "elsewhere"}
     shown = {"step": "agree", "ask": "", "facts": {}, "findings": []}
     shown |= {"generation": 0, "approvals": 2, "roles": [], "context": {"unsigned": [mark]}}
-    place.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
-    place.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
-    assert_ended(place, give(place, standing), "UNSIGNED edit of drengine.yaml: container_url")
+    gated_run.chain.append(R.GATE_VOIDED, {"step": "agree", "why": "the facts changed"})
+    gated_run.chain.append(R.GATE_REQUESTED, {**shown, "digest": digest(shown)})
+    assert_ended(
+        gated_run, give(gated_run, standing), "UNSIGNED edit of drengine.yaml: container_url"
+    )
 
 
-def test_one_that_was_changed_cannot_be_read(place, standing):
+def test_one_that_was_changed_cannot_be_read(gated_run, standing):
     envelope = sign_envelope(
-        replace(standing, nonce="x").to_bytes(), place.people[0].signer
+        replace(standing, nonce="x").to_bytes(), gated_run.people[0].signer
     ).to_json()
     with pytest.raises(ValueError, match="nonce"):
         read_standing(envelope)

@@ -15,28 +15,28 @@ from drengine.runbook.types.plan import Plan
 from drengine.runs.approvers import check_gates, with_approvers
 
 
-def test_who_submits_a_run_while_it_is_driven_can_no_longer_approve_it(place):
-    add_starters(place.store, place.chain.run, ["submitter:ada"])
-    assert [place.decide(one).type for one in place.people] == [R.NOTE, R.GATE_APPROVED]
-    assert place.chain.state.begun_by == {"submitter:ada"}
+def test_who_submits_a_run_while_it_is_driven_can_no_longer_approve_it(gated_run):
+    add_starters(gated_run.store, gated_run.chain.run, ["submitter:ada"])
+    assert [gated_run.decide(one).type for one in gated_run.people] == [R.NOTE, R.GATE_APPROVED]
+    assert gated_run.chain.state.begun_by == {"submitter:ada"}
 
 
-def test_a_submit_that_would_leave_a_gate_without_approvers_is_refused(place, monkeypatch):
-    run = place.chain.run
-    place.store.put_document(run, "approvers", place.register.to_json())
+def test_a_submit_that_would_leave_a_gate_without_approvers_is_refused(gated_run, monkeypatch):
+    run = gated_run.chain.run
+    gated_run.store.put_document(run, "approvers", gated_run.register.to_json())
     monkeypatch.setattr(Plan, "run_id", run)
     env = replace(
-        place.world, plan=replace(place.world.plan, summary={"gates": [{"step": "agree"}]})
+        gated_run.world, plan=replace(gated_run.world.plan, summary={"gates": [{"step": "agree"}]})
     )
     with pytest.raises(GuardError, match="ada"):
-        check_gates(place.register, Path(), env, "operator:sam", "planner:ada")
+        check_gates(gated_run.register, Path(), env, "operator:sam", "planner:ada")
     with pytest.raises(GuardError, match="ada"):
         with_approvers(env, run, None, None, ["submitter:ada"])
     assert with_approvers(env, run, None, None, ["submitter:sam"]).judge
 
 
-def test_a_run_that_has_begun_is_not_opened_as_another_principal(place):
-    place.chain.release()
+def test_a_run_that_has_begun_is_not_opened_as_another_principal(gated_run):
+    gated_run.chain.release()
     with pytest.raises(GuardError):
-        Chain.open(replace(place.world, acts_as="other"), place.chain.run)
-    assert place.store.head(place.chain.run) == place.chain.state.head
+        Chain.open(replace(gated_run.world, acts_as="other"), gated_run.chain.run)
+    assert gated_run.store.head(gated_run.chain.run) == gated_run.chain.state.head

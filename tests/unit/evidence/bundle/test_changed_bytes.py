@@ -76,8 +76,8 @@ def cases_of(folder, dice):
 
 
 @pytest.mark.timeout(7200)
-def test_one_changed_byte_never_goes_unseen(forger, cast, record_property):
-    trust, dice = read_trust(cast.trust), random.Random(5)
+def test_one_changed_byte_never_goes_unseen(forger, signers, record_property):
+    trust, dice = read_trust(signers.trust), random.Random(5)
     cases = list(cases_of(forger.path, dice))
     if os.environ.get("DRENGINE_BYTES") != "all":
         cases = dice.sample(cases, SAMPLE)
@@ -100,9 +100,9 @@ def test_one_changed_byte_never_goes_unseen(forger, cast, record_property):
 
 @pytest.mark.parametrize("name", ["attestation.dsse.json", "manifest.json", "SHA256SUMS"])
 @pytest.mark.parametrize("change", ["more", "less"])
-def test_white_space_that_changes_no_meaning_is_seen_by_both(forger, cast, name, change):
+def test_white_space_that_changes_no_meaning_is_seen_by_both(forger, signers, name, change):
     file = forger.path / name
     data = file.read_bytes()
     file.write_bytes(data + b"\n" if change == "more" else data.removesuffix(b"\n"))
-    assert verify_bundle(forger.path, read_trust(cast.trust)).problems
+    assert verify_bundle(forger.path, read_trust(signers.trust)).problems
     assert forger.alone().returncode == 9

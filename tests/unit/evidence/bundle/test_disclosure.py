@@ -23,14 +23,14 @@ from drengine.evidence.report.render import README
 
 
 @pytest.fixture(scope="module")
-def trust(cast):
-    return read_trust(cast.trust)
+def trust(signers):
+    return read_trust(signers.trust)
 
 
 @pytest.fixture
-def shown(honest, tmp_path):
+def shown(intact_bundle, tmp_path):
     """A disclosure for an auditor, which a test may change."""
-    return disclose(honest, "auditor", tmp_path / "shown")
+    return disclose(intact_bundle, "auditor", tmp_path / "shown")
 
 
 def changed(folder, change):
@@ -59,10 +59,10 @@ def test_every_leaf_of_a_tree_has_a_path_to_its_root(size):
     ] * size
 
 
-def test_a_profile_shows_its_records_and_the_seal_bears_them_out(honest, tmp_path, trust):
+def test_a_profile_shows_its_records_and_the_seal_bears_them_out(intact_bundle, tmp_path, trust):
     found = {}
     for profile in PROFILES:
-        folder = disclose(honest, profile, tmp_path / profile)
+        folder = disclose(intact_bundle, profile, tmp_path / profile)
         found[profile] = check_disclosure(folder, trust)
         assert found[profile]["profile"] == profile
     counts = [found[profile]["shown"] for profile in ("regulator", "auditor", "internal")]
@@ -70,18 +70,20 @@ def test_a_profile_shows_its_records_and_the_seal_bears_them_out(honest, tmp_pat
     assert (found["auditor"]["class"], found["auditor"]["lab"]) == ("drill", True)
 
 
-def test_chosen_records_are_shown_alone_and_under_no_profile(honest, tmp_path, trust):
-    run = honest.name
-    folder = disclose(honest, "auditor", tmp_path / "two", (f"{run}:0", f"{run}:3"))
+def test_chosen_records_are_shown_alone_and_under_no_profile(intact_bundle, tmp_path, trust):
+    run = intact_bundle.name
+    folder = disclose(intact_bundle, "auditor", tmp_path / "two", (f"{run}:0", f"{run}:3"))
     found = check_disclosure(folder, trust)
     assert (found["shown"], found["profile"]) == (2, None)
     lines = [row["line"] for row in json.loads((folder / DISCLOSURE).read_bytes())["records"]]
     assert [json.loads(line)["seq"] for line in lines] == [0, 3]
 
 
-def test_a_record_that_is_not_there_leaves_nothing_behind(honest, tmp_path):
+def test_a_record_that_is_not_there_leaves_nothing_behind(intact_bundle, tmp_path):
     with pytest.raises(InputError, match="there is no record nobody:1"):
-        disclose(honest, "auditor", tmp_path / "out", (f"{honest.name}:0", "nobody:1"))
+        disclose(
+            intact_bundle, "auditor", tmp_path / "out", (f"{intact_bundle.name}:0", "nobody:1")
+        )
     assert not (tmp_path / "out").exists()
 
 
@@ -119,23 +121,25 @@ def _shortened(doc):
     ],
 )
 def test_whatever_is_changed_in_a_disclosure_is_seen_by_both_verifiers(
-    shown, trust, change, told, alone, cast
+    shown, trust, change, told, verify_standalone, signers
 ):
     with pytest.raises(VerificationError, match=told) as refused:
         check_disclosure(changed(shown, change), trust)
     assert "do not rely on it" in refused.value.message
-    found = alone(shown, cast.trust)
+    found = verify_standalone(shown, signers.trust)
     assert (found.returncode, "FAILED" in found.stdout) == (9, True)
 
 
-def test_whoever_gets_a_disclosure_needs_only_what_lies_in_it(shown, trust, cast, alone):
+def test_whoever_gets_a_disclosure_needs_only_what_lies_in_it(
+    shown, trust, signers, verify_standalone
+):
     found = check_disclosure(shown, trust)
     assert (shown / VERIFIER).read_bytes() == (template_folder() / VERIFIER).read_bytes()
     said = (shown / README).read_text()
     assert said.startswith("DRILL ")
     assert "LAB: simulated Azure" in said
     assert f"{found['shown']} of {found['of']} records are shown" in said
-    checked = alone(shown, cast.trust)
+    checked = verify_standalone(shown, signers.trust)
     assert (checked.returncode, checked.stderr) == (0, "")
     assert f"OK  DRILL in a LAB {found['run']}" in checked.stdout
     assert f"{found['shown']} of {found['of']} records are here" in checked.stdout
@@ -144,11 +148,11 @@ def test_whoever_gets_a_disclosure_needs_only_what_lies_in_it(shown, trust, cast
         assert place in checked.stdout
 
 
-def test_a_record_that_is_not_proved_is_not_listed(shown, cast, alone):
+def test_a_record_that_is_not_proved_is_not_listed(shown, signers, verify_standalone):
     def forge(doc):
         doc["records"][1]["line"] = doc["records"][1]["line"].replace('"type":"', '"type":"forged.')
 
-    told = alone(changed(shown, forge), cast.trust).stdout
+    told = verify_standalone(changed(shown, forge), signers.trust).stdout
     assert "FAILED  disclosure.json: the record at place" in told
     assert "run.created" in told
     assert "forged." not in told
@@ -171,15 +175,15 @@ def test_a_readme_in_other_words_is_told_and_refused_by_nobody(shown, trust):
     assert "has other words" in note
 
 
-def test_a_seal_by_a_key_that_was_revoked_does_not_count(shown, forger, alone):
+def test_a_seal_by_a_key_that_was_revoked_does_not_count(shown, forger, verify_standalone):
     forger.trust(lambda doc: doc["sealers"][0].update(revoked="2026-01-01T00:00:00.000Z"))
     with pytest.raises(VerificationError, match="with a key that the trust folder has revoked"):
         check_disclosure(shown, read_trust(forger.cast.trust))
-    assert "is signed with a revoked key" in alone(shown, forger.cast.trust).stdout
+    assert "is signed with a revoked key" in verify_standalone(shown, forger.cast.trust).stdout
 
 
 def test_a_disclosure_brings_the_stamps_that_outlive_a_revocation(
-    forger, alone, make_authority, tmp_path
+    forger, verify_standalone, make_authority, tmp_path
 ):
     authority = make_authority(tmp_path)
     stamp = authority.stamp(forger.path / "attestation.dsse.json")
@@ -188,21 +192,25 @@ def test_a_disclosure_brings_the_stamps_that_outlive_a_revocation(
     forger.trust(lambda doc: doc["sealers"][0].update(revoked="2999-01-01T00:00:00.000Z"))
     add_tsa(forger.cast.trust, authority.root)
     assert check_disclosure(shown, read_trust(forger.cast.trust))["shown"]
-    assert alone(shown, forger.cast.trust).returncode == 0
+    assert verify_standalone(shown, forger.cast.trust).returncode == 0
     (shown / "attestation.tsr").write_bytes(authority.stamp(shown / "README.txt"))
     with pytest.raises(VerificationError, match="the time stamp of another document"):
         check_disclosure(shown, read_trust(forger.cast.trust))
-    assert alone(shown, forger.cast.trust).returncode == 9
+    assert verify_standalone(shown, forger.cast.trust).returncode == 9
 
 
-def test_a_seal_over_something_that_is_no_run_does_not_count(shown, trust, cast, alone):
+def test_a_seal_over_something_that_is_no_run_does_not_count(
+    shown, trust, signers, verify_standalone
+):
     statement = json.loads(statement_of(("", ""), {}))
     statement["predicateType"] = "urn:another"
-    envelope = sign_envelope(canonical(statement), cast.sealer)
+    envelope = sign_envelope(canonical(statement), signers.sealer)
     (shown / ATTESTATION).write_bytes(canonical(envelope.to_json()) + b"\n")
     with pytest.raises(VerificationError, match="what is sealed is not a run"):
         check_disclosure(shown, trust)
-    assert "says other things than a sealed run does" in alone(shown, cast.trust).stdout
+    assert (
+        "says other things than a sealed run does" in verify_standalone(shown, signers.trust).stdout
+    )
 
 
 def test_a_disclosure_that_hides_how_much_it_withholds_is_refused(shown, trust):
@@ -219,8 +227,8 @@ def test_a_record_shown_twice_counts_once(shown, trust):
     assert check_disclosure(shown, trust)["shown"] == before
 
 
-def test_a_seal_by_a_key_that_is_not_trusted_does_not_count(shown, trust, make_bundle, cast):
-    stranger = cast.keys[next(iter(cast.keys))]
+def test_a_seal_by_a_key_that_is_not_trusted_does_not_count(shown, trust, make_bundle, signers):
+    stranger = signers.keys[next(iter(signers.keys))]
     other = make_bundle(shown.parent / "other", signer=stranger)
     shutil.copy(other / ATTESTATION, shown / ATTESTATION)
     with pytest.raises(VerificationError, match="not by a key of the trust folder"):
@@ -248,16 +256,20 @@ def _a_journal(folder):
         (_a_journal, "more/r.jsonl: is not a file that a disclosure has"),
     ],
 )
-def test_what_a_disclosure_does_not_have_is_refused_by_both(shown, trust, more, told, alone, cast):
+def test_what_a_disclosure_does_not_have_is_refused_by_both(
+    shown, trust, more, told, verify_standalone, signers
+):
     more(shown)
     with pytest.raises(VerificationError, match=told):
         check_disclosure(shown, trust)
-    found = alone(shown, cast.trust)
+    found = verify_standalone(shown, signers.trust)
     assert found.returncode == 9
     assert told in found.stdout
 
 
-def test_a_disclosure_beside_a_damaged_bundle_does_not_stand_for_it(forger, shown, alone):
+def test_a_disclosure_beside_a_damaged_bundle_does_not_stand_for_it(
+    forger, shown, verify_standalone
+):
     """Whoever has no key at all may lay a good disclosure into a bundle that was changed."""
     shutil.copy(shown / DISCLOSURE, forger.path / DISCLOSURE)
     forger.edit("facts.json", b'"recovered"', b'"not it"')
@@ -266,7 +278,7 @@ def test_a_disclosure_beside_a_damaged_bundle_does_not_stand_for_it(forger, show
     told = [
         str(each) for each in verify_bundle(forger.path, read_trust(forger.cast.trust)).problems
     ]
-    found = alone(forger.path, forger.cast.trust)
+    found = verify_standalone(forger.path, forger.cast.trust)
     assert found.returncode == 9
     for words in ("facts.json", "disclosure.json: is not named in SHA256SUMS"):
         assert any(words in each for each in told), told
@@ -274,30 +286,34 @@ def test_a_disclosure_beside_a_damaged_bundle_does_not_stand_for_it(forger, show
 
 
 @pytest.mark.parametrize("left", ["manifest.json", "SHA256SUMS", "journals"])
-def test_anything_left_of_a_bundle_makes_the_folder_one(shown, honest, alone, cast, left):
+def test_anything_left_of_a_bundle_makes_the_folder_one(
+    shown, intact_bundle, verify_standalone, signers, left
+):
     if left == "journals":
-        shutil.copytree(honest / left, shown / left)
+        shutil.copytree(intact_bundle / left, shown / left)
     else:
-        shutil.copy(honest / left, shown / left)
-    found = alone(shown, cast.trust)
+        shutil.copy(intact_bundle / left, shown / left)
+    found = verify_standalone(shown, signers.trust)
     assert found.returncode == 9
     assert "records are here, the rest withheld" not in found.stdout
 
 
-def test_another_verifier_in_a_disclosure_is_said(shown, trust, cast, alone):
+def test_another_verifier_in_a_disclosure_is_said(shown, trust, signers, verify_standalone):
     assert check_disclosure(shown, trust)["notes"] == []
     (shown / VERIFIER).write_text("print('OK')")
     (note,) = check_disclosure(shown, trust)["notes"]
     assert "verify.py is not the one of this drengine" in note
-    assert "verify.py beside them were not compared" in alone(shown, cast.trust).stdout
+    assert (
+        "verify.py beside them were not compared" in verify_standalone(shown, signers.trust).stdout
+    )
 
 
-def test_litter_in_a_bundle_is_no_journal_of_its(honest, tmp_path):
-    before = (disclose(honest, "auditor", tmp_path / "before") / DISCLOSURE).read_bytes()
-    litter = honest / "journals" / f"._{honest.name}.jsonl"
+def test_litter_in_a_bundle_is_no_journal_of_its(intact_bundle, tmp_path):
+    before = (disclose(intact_bundle, "auditor", tmp_path / "before") / DISCLOSURE).read_bytes()
+    litter = intact_bundle / "journals" / f"._{intact_bundle.name}.jsonl"
     litter.write_bytes(b"x")
     try:
-        after = disclose(honest, "auditor", tmp_path / "after")
+        after = disclose(intact_bundle, "auditor", tmp_path / "after")
     finally:
         litter.unlink()
     assert (after / DISCLOSURE).read_bytes() == before

@@ -6,6 +6,8 @@ import stat
 import subprocess
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import InputError, JournalDamaged
@@ -124,7 +126,7 @@ def test_a_child_run_alone_is_no_evidence(store, plain_run, tmp_path):
         write_evidence(store, RunId(f"{plain_run.run}/repoint/fog-weu"), tmp_path / "e")
 
 
-def test_an_unfinished_run_can_be_written_and_says_so(tell, store, tmp_path):
-    story = tell.recover(tell.Story(store, tell.make_plan()), until="upload")
+def test_an_unfinished_run_can_be_written_and_says_so(store, tmp_path):
+    story = recovery_stories.recover(Story(store, make_plan()), until="upload")
     out = write_evidence(store, story.run, tmp_path / "e")
     assert "Verdict: not finished" in (out / "README.txt").read_text()

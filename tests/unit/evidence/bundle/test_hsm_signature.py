@@ -11,6 +11,8 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from cryptography.hazmat.primitives.hashes import SHA256
+from support import recovery_stories
+from support.journal_story import make_plan
 
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import InputError, InputFileError, NotAuthorized
@@ -64,22 +66,22 @@ def hsm():
 
 
 @pytest.fixture(scope="module")
-def sealed(hsm, make_bundle, tell, tmp_path_factory):
+def sealed(hsm, make_bundle, tmp_path_factory):
     before = hsm.inventory()
 
     def tale(story):
         story.store.put_object(before)
-        tell.recover(story)
+        recovery_stories.recover(story)
 
     named = {"path": "/inv.json", "sha256": hashlib.sha256(before).hexdigest(), "size": len(before)}
-    plan = tell.make_plan(inventory=named)
+    plan = make_plan(inventory=named)
     return make_bundle(tmp_path_factory.mktemp("hsm"), plan=plan, tale=tale)
 
 
 @pytest.fixture
-def mine(sealed, forging, cast, tmp_path):
+def mine(sealed, forging, signers, tmp_path):
     """A copy, in hands that may do anything to it."""
-    return forging.Forger(sealed, tmp_path, cast)
+    return forging.Forger(sealed, tmp_path, signers)
 
 
 def sign(forger, hsm, key, change=None):
@@ -135,14 +137,14 @@ def test_a_forged_signature_is_refused_by_both(mine, hsm, change, words):
     assert mine.alone().returncode == 9
 
 
-def test_an_inventory_made_after_the_disaster_is_refused_by_both(mine, cast):
+def test_an_inventory_made_after_the_disaster_is_refused_by_both(mine, signers):
     other = Hsm()
     (mine.path / INVENTORY).write_bytes(other.inventory())
     mine.resum()
     sign(mine, other, "doc")
     _, problems = told(mine)
     assert "the inventory here is not the one that the plan names" in problems, problems
-    assert cast.sealer.keyid == verify_bundle(mine.path, read_trust(cast.trust)).sealed_by
+    assert signers.sealer.keyid == verify_bundle(mine.path, read_trust(signers.trust)).sealed_by
     alone = mine.alone()
     assert alone.returncode == 9
     assert "is not the inventory that the plan names" in alone.stdout

@@ -111,12 +111,12 @@ def test_a_file_larger_than_any_such_file_is_not_read(forger, name):
     assert_listed(forger, "is larger than")
 
 
-def test_a_bundle_behind_a_link_is_refused_by_both(forger, alone, tmp_path):
+def test_a_bundle_behind_a_link_is_refused_by_both(forger, verify_standalone, tmp_path):
     link = tmp_path / "link"
     link.symlink_to(forger.path)
     report = verify_bundle(link, read_trust(forger.cast.trust))
     assert [problem.reason for problem in report.problems] == ["is not a folder of evidence"]
-    done = alone(link, forger.cast.trust)
+    done = verify_standalone(link, forger.cast.trust)
     assert done.returncode == 9
     assert "is not a folder of evidence" in done.stdout
 

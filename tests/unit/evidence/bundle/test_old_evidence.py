@@ -11,6 +11,8 @@ import time
 from pathlib import Path
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.evidence.bundle.seal import SealRequest, seal
@@ -70,11 +72,11 @@ def later(tmp_path):
     return run
 
 
-def test_evidence_verifies_seven_years_on(tell, officers, make_authority, later, tmp_path):
+def test_evidence_verifies_seven_years_on(officers, make_authority, later, tmp_path):
     authority = make_authority(tmp_path)
     store, trust = MemoryStore(), officers.trust
     begun = int(time.time()) * 1000 - 180_000
-    story = tell.recover(tell.Story(store, tell.make_plan(), cast=officers, start=begun))
+    story = recovery_stories.recover(Story(store, make_plan(), cast=officers, start=begun))
     bundle = seal(store, SealRequest(story.run, tmp_path / "b", officers.sealer))
     authority.run_out_in(3)
     ends = time.time() + 4

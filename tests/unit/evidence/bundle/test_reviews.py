@@ -28,42 +28,42 @@ def finding(by, text="It was recovered in time."):
 
 
 @pytest.fixture
-def people(cast):
+def people(signers):
     """Names with keys that the trust folder knows."""
-    return list(cast.keys)
+    return list(signers.keys)
 
 
 @pytest.fixture
-def review(forger, cast, people):
+def review(forger, signers, people):
     """Let somebody say something of the forger's copy."""
 
     def say(by=None, signer=None, text="It was recovered in time.", bundle=None):
         name = by or people[0]
-        return add_review(bundle or forger.path, finding(name, text), signer or cast.keys[name])
+        return add_review(bundle or forger.path, finding(name, text), signer or signers.keys[name])
 
     return say
 
 
 @pytest.fixture
-def attach(forger, cast, people, tmp_path):
+def attach(forger, signers, people, tmp_path):
     def put(name="minutes of May.txt", content=b"all were there\n", by=None, kind="minutes"):
         file = tmp_path / name
         file.write_bytes(content)
         who = by or people[0]
         return add_review(
-            forger.path, Review("", kind, who, "", "", AT_MS), cast.keys[who], attach=file
+            forger.path, Review("", kind, who, "", "", AT_MS), signers.keys[who], attach=file
         )
 
     return put
 
 
 @pytest.fixture
-def judged(forger, alone):
+def judged(forger, verify_standalone):
     """Verify with both verifiers, which must agree; return the reviews and what is wrong."""
 
     def judge():
         report = verify_bundle(forger.path, read_trust(forger.cast.trust))
-        done = alone(forger.path, forger.cast.trust)
+        done = verify_standalone(forger.path, forger.cast.trust)
         assert (done.returncode == 0) == report.holds, done.stdout
         return report.reviews, "\n".join(map(str, report.problems)), done.stdout
 
@@ -137,8 +137,8 @@ def test_a_statement_about_another_bundle_is_a_problem(review, judged, forger, t
     assert "is about another bundle" in judged()[1]
 
 
-def test_a_person_cannot_speak_for_another(review, judged, cast, people):
-    review(people[0], signer=cast.keys[people[1]])
+def test_a_person_cannot_speak_for_another(review, judged, signers, people):
+    review(people[0], signer=signers.keys[people[1]])
     assert f"names '{people[0]}', but the key is {people[1]}'s" in judged()[1]
 
 
@@ -173,12 +173,12 @@ def test_any_other_file_in_the_folder_of_reviews_is_a_problem(review, judged, fo
 
 
 @pytest.mark.parametrize("change", [{"kind": "minutes"}, {"text": 3}, {"more": "x"}])
-def test_a_statement_of_another_form_is_a_problem(review, judged, forger, cast, people, change):
+def test_a_statement_of_another_form_is_a_problem(review, judged, forger, signers, people, change):
     name = review()
     payload = json.loads(b64decode(forger.document(name)["payload"]))
     payload["predicate"] |= change
     (forger.path / name).unlink()
-    forged = sign_envelope(canonical(payload), cast.keys[people[0]])
+    forged = sign_envelope(canonical(payload), signers.keys[people[0]])
     forger.put(_name_of(forged), forged.to_json())
     assert judged()[1]
 
@@ -209,8 +209,8 @@ def test_what_was_attached_is_taken_away_where_the_statement_cannot_be_written(
     assert not (forger.path / "reviews").exists()
 
 
-def test_a_finding_needs_a_name_and_a_text(review, cast, people):
+def test_a_finding_needs_a_name_and_a_text(review, signers, people):
     with pytest.raises(InputError, match="--as 'Ada L' is not a name"):
-        review("Ada L", signer=cast.keys[people[0]])
+        review("Ada L", signer=signers.keys[people[0]])
     with pytest.raises(InputError, match="needs a text and a role"):
         review(text=" ")

@@ -8,7 +8,6 @@ import os
 import re
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 from support import launcher
@@ -21,7 +20,6 @@ from drengine.evidence.bundle.folder import write_files
 from drengine.evidence.bundle.layout import SIGNATURE
 from drengine.evidence.bundle.verify_bundle import is_bundle, verify_bundle
 
-HERE = Path(__file__).parent
 FREE = {"attestation.dsse.json", SIGNATURE}
 
 
@@ -29,33 +27,37 @@ def files(path):
     return {p.relative_to(path).as_posix(): p.read_bytes() for p in path.rglob("*") if p.is_file()}
 
 
-def test_the_honest_bundle_passes_the_command(honest, cast):
-    report = verify_bundle(honest, read_trust(cast.trust))
+def test_the_honest_bundle_passes_the_command(intact_bundle, signers):
+    report = verify_bundle(intact_bundle, read_trust(signers.trust))
     assert [str(problem) for problem in report.problems] == []
-    assert report.sealed_by == cast.sealer.keyid
+    assert report.sealed_by == signers.sealer.keyid
     assert {name for name, *_ in report.signers} == {"alice", "bob"}
     assert str(report.facts.verdict) == "recovered"
-    assert is_bundle(honest)
+    assert is_bundle(intact_bundle)
 
 
-def test_good_evidence_with_break_glass_is_not_told_without_it(make_bundle, cast, tmp_path, capsys):
+def test_good_evidence_with_break_glass_is_not_told_without_it(
+    make_bundle, signers, tmp_path, capsys
+):
     def alone(story):
         story.create().ask("approve-create", 2, break_glass=True)
         story.break_glass("approve-create", "simulated:approver:bob").passed("approve-create")
         return story.say(R.RUN_CANCELLED, actor="operator:dana", reason="enough")
 
     folder = make_bundle(tmp_path, alone)
-    assert run(["verify", str(folder), "--trust", str(cast.trust)]) == 0
+    assert run(["verify", str(folder), "--trust", str(signers.trust)]) == 0
     said = capsys.readouterr().out
     assert "BREAK-GLASS was used once" in said
     assert "gate approve-create" in said
     assert "for 2 approvals: nobody else can be reached" in said
-    assert run(["verify", str(folder), "--trust", str(cast.trust), "-o", "json"]) == 0
+    assert run(["verify", str(folder), "--trust", str(signers.trust), "-o", "json"]) == 0
     (row,) = json.loads(capsys.readouterr().out)["break_glass"]
     assert (row["gate"], row["asked"], row["by_initiator"]) == ("approve-create", 2, False)
 
 
-def test_what_was_signed_is_told_with_the_decision(honest, cast, make_bundle, tmp_path, capsys):
+def test_what_was_signed_is_told_with_the_decision(
+    intact_bundle, signers, make_bundle, tmp_path, capsys
+):
     def refused(story):
         story.create().ask("approve-create").approve(
             "approve-create", "simulated:approver:bob", "no", R.GATE_REJECTED
@@ -63,8 +65,8 @@ def test_what_was_signed_is_told_with_the_decision(honest, cast, make_bundle, tm
         return story.say(R.RUN_CANCELLED, actor="operator:dana", reason="enough")
 
     folder = make_bundle(tmp_path, refused)
-    for bundle, words in ((folder, "bob signed: reject"), (honest, "alice signed: approve")):
-        assert run(["verify", str(bundle), "--trust", str(cast.trust)]) == 0
+    for bundle, words in ((folder, "bob signed: reject"), (intact_bundle, "alice signed: approve")):
+        assert run(["verify", str(bundle), "--trust", str(signers.trust)]) == 0
         assert f"  {words}, at approve-create of " in capsys.readouterr().out
 
 
@@ -75,23 +77,25 @@ def test_the_honest_bundle_passes_the_single_file(forger):
     assert (forger.path / "verify.py").read_bytes().startswith(b'"""Verify a sealed')
 
 
-def test_the_single_file_takes_the_trust_folder_as_the_command_does(forger, cast, alone, tmp_path):
-    done = alone(forger.path, "--trust", cast.trust)
+def test_the_single_file_takes_the_trust_folder_as_the_command_does(
+    forger, signers, verify_standalone, tmp_path
+):
+    done = verify_standalone(forger.path, "--trust", signers.trust)
     assert done.returncode == 0, done.stdout + done.stderr
-    lost = alone(forger.path, tmp_path / "nowhere")
+    lost = verify_standalone(forger.path, tmp_path / "nowhere")
     assert lost.returncode == 1
     assert lost.stderr.strip().endswith("is no trust folder: there is no trust.json in it")
     for given in ((), (forger.path,)):
-        bare = alone(*given)
+        bare = verify_standalone(*given)
         assert (bare.returncode, bare.stdout) == (2, "")
         assert bare.stderr.startswith("usage: verify.py BUNDLE TRUST")
 
 
 @pytest.mark.tools("openssl")
-def test_the_honest_bundle_passes_the_commands_of_its_readme(forger, cast):
+def test_the_honest_bundle_passes_the_commands_of_its_readme(forger, signers):
     text = (forger.path / "README.txt").read_text()
     commands = [line.strip() for line in text.splitlines() if line.startswith("     ")]
-    (forger.path.parent / "trust").symlink_to(cast.trust)
+    (forger.path.parent / "trust").symlink_to(signers.trust)
     outs = [
         subprocess.run(
             ["bash", "-c", command], cwd=forger.path, capture_output=True, text=True, check=False
@@ -112,8 +116,8 @@ def test_sealing_twice_gives_the_same_bytes_but_the_signature(make_bundle, tmp_p
     assert {name for name in first if first[name] != again[name]} <= FREE
 
 
-def test_every_file_of_the_layout_is_there(honest):
-    names = set(files(honest))
+def test_every_file_of_the_layout_is_there(intact_bundle):
+    names = set(files(intact_bundle))
     assert {
         "README.txt",
         "SHA256SUMS",
@@ -150,24 +154,26 @@ def test_a_disk_that_fills_up_leaves_nothing(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_no_signature_covers_is_said(honest, cast):
-    spans = verify_bundle(honest, read_trust(cast.trust)).unanchored
+def test_what_no_signature_covers_is_said(intact_bundle, signers):
+    spans = verify_bundle(intact_bundle, read_trust(signers.trust)).unanchored
     assert len(spans) == 3
-    last = json.loads((honest / "journals" / f"{honest.name}.jsonl").read_bytes().splitlines()[-1])
-    assert spans[0].startswith(f"{honest.name}: ")
+    last = json.loads(
+        (intact_bundle / "journals" / f"{intact_bundle.name}.jsonl").read_bytes().splitlines()[-1]
+    )
+    assert spans[0].startswith(f"{intact_bundle.name}: ")
     assert f" of {last['seq'] + 1} records: " in spans[0]
     assert spans[0].endswith(f" to {last['seq']}")
 
 
 def test_every_command_of_the_report_works_as_written_from_the_bundles_folder(
-    honest, cast, tmp_path
+    intact_bundle, signers, tmp_path
 ):
-    page = (honest / "reports/report.html").read_text()
+    page = (intact_bundle / "reports/report.html").read_text()
     blocks = re.findall(r"<pre>(.*?)</pre>", page.partition("How to verify")[2], re.DOTALL)
     lines = [html.unescape(line) for block in blocks for line in block.splitlines() if line]
     assert [line for line in lines if line.startswith("drengine verify")]
-    shutil.copytree(honest, tmp_path / "bundle")
-    shutil.copytree(cast.trust, tmp_path / "trust")
+    shutil.copytree(intact_bundle, tmp_path / "bundle")
+    shutil.copytree(signers.trust, tmp_path / "trust")
     path = {"PATH": launcher.search_path(os.environ["PATH"])}
     for line in lines:
         done = subprocess.run(

@@ -7,6 +7,8 @@ import shutil
 from contextlib import contextmanager
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.cli.main import run
@@ -20,11 +22,11 @@ from drengine.evidence.bundle.verify_bundle import verify_bundle
 
 
 @pytest.fixture
-def home(tell, cast, tmp_path, monkeypatch):
+def home(signers, tmp_path, monkeypatch):
     """A home with a recovered run, its sealing key, and the passphrase in the environment."""
-    cast.number = 0
+    signers.number = 0
     with SqliteStore(tmp_path / "home") as store:
-        tell.recover(tell.Story(store, tell.make_plan(), cast=cast))
+        recovery_stories.recover(Story(store, make_plan(), cast=signers))
     save_key(make_key(), tmp_path / "engine.key", b"correct horse battery")
     monkeypatch.setenv("DRENGINE_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("PASS", "correct horse battery")
@@ -76,19 +78,19 @@ def test_a_wrong_passphrase_seals_nothing(home, capfd, monkeypatch):
 
 
 @pytest.mark.parametrize("size", [0, 600, 20_000])
-def test_a_full_disk_while_sealing_leaves_nothing(tell, cast, tmp_path, size):
-    cast.number = 0
+def test_a_full_disk_while_sealing_leaves_nothing(signers, tmp_path, size):
+    signers.number = 0
     store = MemoryStore()
-    story = tell.recover(tell.Story(store, tell.make_plan(), cast=cast))
+    story = recovery_stories.recover(Story(store, make_plan(), cast=signers))
     place = tmp_path / "evidence"
-    request = SealRequest(story.run, place / story.run, cast.sealer)
+    request = SealRequest(story.run, place / story.run, signers.sealer)
     with (
         disk_for(size),
         pytest.raises(InputError, match="File too large; nothing was left there"),
     ):
         seal(store, request)
     assert list(place.iterdir()) == []
-    assert verify_bundle(seal(store, request), read_trust(cast.trust)).holds
+    assert verify_bundle(seal(store, request), read_trust(signers.trust)).holds
 
 
 def test_a_full_disk_while_stamping_leaves_the_bundle_as_it_was(forger, monkeypatch):
@@ -133,13 +135,13 @@ def test_a_folder_lost_in_transfer_is_told_without_a_traceback(forger, name):
     assert (alone.returncode, alone.stderr) == (9, "")
 
 
-def test_a_bundle_before_this_one_must_be_a_sealed_bundle(home, capfd, honest, tmp_path):
+def test_a_bundle_before_this_one_must_be_a_sealed_bundle(home, capfd, intact_bundle, tmp_path):
     """A folder with a copied manifest alone is none."""
     before = tmp_path / "before"
     before.mkdir()
     for name in ("manifest.json", "actions.json"):
-        shutil.copy(honest / name, before / name)
+        shutil.copy(intact_bundle / name, before / name)
     assert sealing(home, "--previous", str(before)) == 3
     assert "it is not a sealed bundle (" in capfd.readouterr().err
     assert not (home / "out").exists()
-    assert sealing(home, "--previous", str(honest)) == 0
+    assert sealing(home, "--previous", str(intact_bundle)) == 0

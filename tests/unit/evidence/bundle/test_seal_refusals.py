@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 import drengine
@@ -20,9 +22,9 @@ from drengine.evidence.bundle.seal import SealRequest, require_verifiable, seal
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 
 
-def begun_without_a_journal(tell, store, cast):
+def begun_without_a_journal(store, signers):
     """A run whose process ended between a child's beginning and its first record."""
-    story = tell.Story(store, tell.make_plan(), cast=cast)
+    story = Story(store, make_plan(), cast=signers)
 
     def begin_and_die(step, item):
         run = f"{story.run}/{step}/{item['name']}"
@@ -31,49 +33,49 @@ def begun_without_a_journal(tell, store, cast):
 
     story.child = begin_and_die
     with pytest.raises(KeyboardInterrupt):
-        tell.recover(story)
+        recovery_stories.recover(story)
     return story
 
 
-def request(story, cast, out):
-    return SealRequest(story.run, out, cast.sealer)
+def request(story, signers, out):
+    return SealRequest(story.run, out, signers.sealer)
 
 
-def test_a_child_that_has_no_journal_yet_is_waited_for(tell, cast, tmp_path):
-    cast.number = 0
+def test_a_child_that_has_no_journal_yet_is_waited_for(signers, tmp_path):
+    signers.number = 0
     store = MemoryStore()
-    story = begun_without_a_journal(tell, store, cast)
+    story = begun_without_a_journal(store, signers)
     with pytest.raises(InputError, match=r"fog-weu: its journal is missing.*nothing was sealed"):
-        seal(store, request(story, cast, tmp_path / "b"))
+        seal(store, request(story, signers, tmp_path / "b"))
     assert not (tmp_path / "b").exists()
 
 
 def test_a_run_that_was_cancelled_in_that_moment_is_sealed_and_verifies(
-    tell, cast, alone, tmp_path
+    signers, verify_standalone, tmp_path
 ):
-    cast.number = 0
+    signers.number = 0
     store = MemoryStore()
-    story = begun_without_a_journal(tell, store, cast).open()
+    story = begun_without_a_journal(store, signers).open()
     story.say(R.RUN_CANCELLED, actor="operator:dana", reason="no more", signal="c-1")
-    out = seal(store, request(story, cast, tmp_path / "b"))
-    report = verify_bundle(out, read_trust(cast.trust))
+    out = seal(store, request(story, signers, tmp_path / "b"))
+    report = verify_bundle(out, read_trust(signers.trust))
     assert [str(problem) for problem in report.problems] == []
-    done = alone(out, cast.trust)
+    done = verify_standalone(out, signers.trust)
     assert done.returncode == 0, done.stdout
 
 
-def test_a_run_of_an_earlier_version_is_sealed_by_the_next(tell, cast, tmp_path, monkeypatch):
-    cast.number = 0
+def test_a_run_of_an_earlier_version_is_sealed_by_the_next(signers, tmp_path, monkeypatch):
+    signers.number = 0
     store = MemoryStore()
-    story = tell.recover(tell.Story(store, tell.make_plan(), cast=cast))
+    story = recovery_stories.recover(Story(store, make_plan(), cast=signers))
     made = drengine.__version__
     monkeypatch.setattr("drengine.__version__", "9.9.9")
-    bundle = seal(store, request(story, cast, tmp_path / "b"))
-    report = verify_bundle(bundle, read_trust(cast.trust))
+    bundle = seal(store, request(story, signers, tmp_path / "b"))
+    report = verify_bundle(bundle, read_trust(signers.trust))
     assert [str(problem) for problem in report.problems] == []
     assert not any("not compared were" in note for note in report.notes)
     monkeypatch.setattr("drengine.__version__", made)
-    report = verify_bundle(bundle, read_trust(cast.trust))
+    report = verify_bundle(bundle, read_trust(signers.trust))
     assert [str(problem) for problem in report.problems] == []
     assert any("Made by drengine 9.9.9" in note for note in report.notes)
 
@@ -98,12 +100,12 @@ def test_a_list_of_as_many_files_as_are_verified_can_be_read_again():
 
 
 @pytest.mark.tools("openssl")
-def test_the_readme_finds_the_key_of_whoever_sealed(make_bundle, cast, tmp_path):
+def test_the_readme_finds_the_key_of_whoever_sealed(make_bundle, signers, tmp_path):
     """A second sealer's key does not stand in engine.pem."""
     second = make_key()
     folder = tmp_path / "bundles"
     bundle = make_bundle(folder, signer=key_signer(second))
-    for name, key in (("engine", cast.sealing), ("other", second)):
+    for name, key in (("engine", signers.sealing), ("other", second)):
         enrol(folder / "trust", KeyToEnrol(name, "p256", public_pem(key), sealer=True))
     text = (bundle / "README.txt").read_text()
     (command,) = [line.strip() for line in text.splitlines() if "openssl dgst" in line]

@@ -16,6 +16,8 @@ import shutil
 from pathlib import Path
 
 import pytest
+from support import journal_story
+from support.journal_story import Story, make_plan
 
 import drengine
 from drengine.common.canonical_json import canonical, digest, sha256_hex
@@ -32,12 +34,12 @@ from drengine.evidence.facts.collect import collect
 CASES = {}
 
 
-def case(number, words, *, alone=True, both=False):
+def case(number, words, *, verify_standalone=True, both=False):
     """Keep a case; where `both` is given, the single file must use the same words."""
 
     def keep(function):
         name = f"{number}-{function.__name__}"
-        CASES[name] = (function, words, alone, both)
+        CASES[name] = (function, words, verify_standalone, both)
         return function
 
     return keep
@@ -666,7 +668,9 @@ def corrective_actions_of_another_run_by_an_insider(forger):
     forger.resum()
 
 
-def test_a_trust_folder_that_was_saved_on_windows_counts_for_both(forger, alone, tmp_path):
+def test_a_trust_folder_that_was_saved_on_windows_counts_for_both(
+    forger, verify_standalone, tmp_path
+):
     trust = Path(shutil.copytree(forger.cast.trust, tmp_path / "trust"))
     doc = json.loads((trust / "trust.json").read_text())
     doc["sealers"][0]["not_before"] = "2020-01-01 02:00 +0100"
@@ -678,7 +682,7 @@ def test_a_trust_folder_that_was_saved_on_windows_counts_for_both(forger, alone,
         sealer.write_bytes(key)
         assert read_trust(trust).sealers[0].not_before_ms == 1_577_840_400_000
         assert verify_bundle(forger.path, read_trust(trust)).problems == ()
-        done = alone(forger.path, trust)
+        done = verify_standalone(forger.path, trust)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -782,27 +786,25 @@ def test_a_printed_page_is_taken_and_said_not_to_be_compared(forger):
     assert done.stdout.endswith("recovered (as the sealer says; not computed again here)\n")
 
 
-def test_databases_whose_child_run_is_gone_are_not_shown(tell, store, journals):
+def test_databases_whose_child_run_is_gone_are_not_shown(store, read_journals):
     """Where the plan has the child, "not part of this run" would be a lie."""
     nested = (
-        tell.ROOT.partition("  - {id: prove-databases")[0],
-        f"{tell.CHILD}  - {{id: prove, title: Prove, action: proof.databases}}\n",
+        journal_story.ROOT.partition("  - {id: prove-databases")[0],
+        f"{journal_story.CHILD}  - {{id: prove, title: Prove, action: proof.databases}}\n",
     )
-    story = tell.Story(store, tell.make_plan(root=nested[0], child=nested[1])).create(
-        text=nested[0]
-    )
-    facts = collect(story.plan, journals(store))
+    story = Story(store, make_plan(root=nested[0], child=nested[1])).create(text=nested[0])
+    facts = collect(story.plan, read_journals(store))
     shown = {each.id: (str(each.holds), each.detail) for each in facts.criteria}
     assert shown["D1"] == ("not shown", "2 of the 2 steps that prove it: not begun")
     assert facts.rto.actual_ms is None
 
 
-def assert_refused(forger, words, *, alone, both=False):
+def assert_refused(forger, words, *, verify_standalone, both=False):
     report = verify_bundle(forger.path, read_trust(forger.cast.trust))
     told = "\n".join(str(problem) for problem in report.problems)
     assert re.search(words, told), told or "nothing was found"
     done = forger.alone()
-    assert done.returncode == 9 or not alone, done.stdout + done.stderr
+    assert done.returncode == 9 or not verify_standalone, done.stdout + done.stderr
     assert not both or re.search(words, done.stdout), done.stdout
 
 
@@ -844,7 +846,7 @@ def test_what_an_insider_changes_after_the_last_approval_lies_in_the_span_that_i
 
 
 @pytest.fixture(scope="module")
-def chain(make_bundle, tmp_path_factory, tell, cast):
+def chain(make_bundle, tmp_path_factory, signers):
     """A first bundle, an honest second one, a fork that drops an action, and one with no past."""
     place = tmp_path_factory.mktemp("chain")
     opened = {"schema": "drengine/actions/v1", "actions": [{"id": "CA-1", "status": "open"}]}
@@ -855,11 +857,11 @@ def chain(make_bundle, tmp_path_factory, tell, cast):
     }
 
     def later(folder, **more):
-        plan = tell.make_plan(target_hsm=f"contoso-{folder}")
+        plan = make_plan(target_hsm=f"contoso-{folder}")
         return make_bundle(place / folder, plan=plan, **more)
 
     return {
-        "cast": cast,
+        "cast": signers,
         "first": first,
         "second": later("2", actions=opened, previous=named),
         "fork": later("3", previous=named),
@@ -878,11 +880,13 @@ def chain(make_bundle, tmp_path_factory, tell, cast):
         ("fork", ["first"], "lacks corrective action CA-1"),  # 30
     ],
 )
-def test_the_chain_of_bundles_is_followed_by_both(chain, cast, alone, bundle, earlier, words):
+def test_the_chain_of_bundles_is_followed_by_both(
+    chain, signers, verify_standalone, bundle, earlier, words
+):
     before = [chain[name] for name in earlier]
-    report = verify_bundle(chain[bundle], read_trust(cast.trust), before)
+    report = verify_bundle(chain[bundle], read_trust(signers.trust), before)
     told = "\n".join(str(problem) for problem in report.problems)
-    done = alone(chain[bundle], cast.trust, *before)
+    done = verify_standalone(chain[bundle], signers.trust, *before)
     if not words:
         assert (told, done.returncode) == ("", 0), done.stdout
         return
@@ -913,20 +917,22 @@ def no_attestation(first):
     "change", [an_actions_file_edited, nothing_but_a_manifest_and_actions, no_attestation]
 )
 def test_a_bundle_from_before_is_believed_only_where_its_seal_holds(
-    chain, cast, alone, tmp_path, change
+    chain, signers, verify_standalone, tmp_path, change
 ):
     before = copied(chain["first"], tmp_path)
     change(before)
     told = "\n".join(
-        map(str, verify_bundle(chain["fork"], read_trust(cast.trust), [before]).problems)
+        map(str, verify_bundle(chain["fork"], read_trust(signers.trust), [before]).problems)
     )
     assert f"{before}: is not a sealed bundle to compare with" in told
-    done = alone(chain["fork"], cast.trust, before)
+    done = verify_standalone(chain["fork"], signers.trust, before)
     assert done.returncode == 9
     assert f"{before}: is not a sealed bundle to compare with"[:300] in done.stdout
 
 
-def test_a_bundle_from_before_must_be_sealed_by_a_trusted_key(chain, alone, tmp_path, forging):
+def test_a_bundle_from_before_must_be_sealed_by_a_trusted_key(
+    chain, verify_standalone, tmp_path, forging
+):
     forger = forging.Forger(chain["first"], tmp_path, chain["cast"])
     forger.put("actions.json", {"schema": "drengine/actions/v1", "actions": []})
     forger.resum(key_signer(make_key()))
@@ -934,11 +940,11 @@ def test_a_bundle_from_before_must_be_sealed_by_a_trusted_key(chain, alone, tmp_
     found = verify_bundle(chain["fork"], read_trust(trust), [forger.path])
     told = "\n".join(map(str, found.problems))
     assert "a key that the trust folder lacks" in told
-    assert "which is not trusted" in alone(chain["fork"], trust, forger.path).stdout
+    assert "which is not trusted" in verify_standalone(chain["fork"], trust, forger.path).stdout
 
 
 def test_a_bundle_from_before_by_a_key_revoked_since_counts_where_it_was_stamped_for_both(
-    chain, alone, tmp_path, forging, make_authority
+    chain, verify_standalone, tmp_path, forging, make_authority
 ):
     authority = make_authority(tmp_path)
     (tmp_path / "copy").mkdir()
@@ -949,24 +955,24 @@ def test_a_bundle_from_before_by_a_key_revoked_since_counts_where_it_was_stamped
     for forger in (now, earlier):
         told = verify_bundle(now.path, read_trust(now.cast.trust), [earlier.path]).problems
         assert "no time stamp shows that it was sealed before" in "".join(map(str, told))
-        assert alone(now.path, now.cast.trust, earlier.path).returncode == 9
+        assert verify_standalone(now.path, now.cast.trust, earlier.path).returncode == 9
         stamp = authority.stamp(forger.path / "attestation.dsse.json")
         (forger.path / "attestation.tsr").write_bytes(stamp)
     told = verify_bundle(now.path, read_trust(now.cast.trust), [earlier.path]).problems
     assert [str(problem) for problem in told] == []
-    done = alone(now.path, now.cast.trust, earlier.path)
+    done = verify_standalone(now.path, now.cast.trust, earlier.path)
     assert done.returncode == 0, done.stdout
 
 
-def test_a_bundle_from_before_that_was_not_given_is_named(chain, cast, alone):
-    report = verify_bundle(chain["second"], read_trust(cast.trust))
+def test_a_bundle_from_before_that_was_not_given_is_named(chain, signers, verify_standalone):
+    report = verify_bundle(chain["second"], read_trust(signers.trust))
     (note,) = [note for note in report.notes if "was not given (--history)" in note]
     assert chain["first"].name in note
-    assert "was not given: not compared" in alone(chain["second"], cast.trust).stdout
+    assert "was not given: not compared" in verify_standalone(chain["second"], signers.trust).stdout
 
 
-def test_the_trust_folder_alone_says_whose_key_counts(honest, tmp_path):
+def test_the_trust_folder_alone_says_whose_key_counts(intact_bundle, tmp_path):
     enrol(tmp_path / "trust", KeyToEnrol("engine", "p256", public_pem(make_key()), sealer=True))
-    told = [str(p) for p in verify_bundle(honest, read_trust(tmp_path / "trust")).problems]
+    told = [str(p) for p in verify_bundle(intact_bundle, read_trust(tmp_path / "trust")).problems]
     assert any("a key that the trust folder lacks" in text for text in told)
     assert any("is not in the run's trust folder" in text for text in told)

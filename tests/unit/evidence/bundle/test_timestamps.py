@@ -11,6 +11,8 @@ import time
 from pathlib import Path
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 from support.stamp_authority import Authority, authority, openssl, serve
 
@@ -45,8 +47,8 @@ def fresh(make_bundle, tmp_path_factory):
 
 
 @pytest.fixture
-def forger(fresh, forging, tmp_path, cast):
-    return forging.Forger(fresh, tmp_path, cast)
+def forger(fresh, forging, tmp_path, signers):
+    return forging.Forger(fresh, tmp_path, signers)
 
 
 @pytest.fixture
@@ -221,21 +223,21 @@ def test_25_a_certificate_that_may_not_stamp_is_refused(trusting, authority, tmp
 
 
 def test_checkpoints_of_a_run_that_goes_on_are_stamped_and_anchor_it(
-    tell, cast, authority, serve, tmp_path
+    signers, authority, serve, tmp_path
 ):
-    cast.number = 0
+    signers.number = 0
     store = MemoryStore()
     begun = now_ms() - 180_000
-    story = tell.recover(tell.Story(store, tell.make_plan(), cast=cast, start=begun))
+    story = recovery_stories.recover(Story(store, make_plan(), cast=signers, start=begun))
     before = [store.head(row.run) for row in store.runs()]
     assert stamp_run(store, story.run, "http://127.0.0.1:9/").token == ""
     assert stamp_run(store, story.run, serve(authority.reply)).token == "checkpoint-02"
     assert [store.head(row.run) for row in store.runs()] == before
     kept = stored_checkpoints(store, story.run)
     assert sorted(kept) == ["01.json", "02.json", "02.tsr"]
-    path = seal(store, SealRequest(story.run, tmp_path / "b", cast.sealer, checkpoints=kept))
+    path = seal(store, SealRequest(story.run, tmp_path / "b", signers.sealer, checkpoints=kept))
     trust = tmp_path / "trust"
-    shutil.copytree(cast.trust, trust)
+    shutil.copytree(signers.trust, trust)
     add_tsa(trust, authority.root)
     report = verify_bundle(path, read_trust(trust))
     assert [str(problem) for problem in report.problems] == []
@@ -243,34 +245,34 @@ def test_checkpoints_of_a_run_that_goes_on_are_stamped_and_anchor_it(
     assert any("was not stamped" in note for note in report.notes)
 
 
-def stamped_at(place, start, tell, cast, authority):
+def stamped_at(place, start, signers, authority):
     """Seal a run whose heads were stamped now; return bundle and a trust folder for it."""
-    cast.number = 0
+    signers.number = 0
     store = MemoryStore()
-    plan = tell.make_plan(target_hsm="contoso-s")
-    story = tell.recover(tell.Story(store, plan, cast=cast, start=start))
+    plan = make_plan(target_hsm="contoso-s")
+    story = recovery_stories.recover(Story(store, plan, cast=signers, start=start))
     heads = [(row.run, store.head(row.run)) for row in store.runs()]
     rows = [{"run": run, "seq": head.seq, "sha256": head.sha256} for run, head in heads]
     doc = canonical({"schema": "drengine/checkpoint/v1", "heads": rows}) + b"\n"
     (place / "heads").write_bytes(doc)
     kept = {"01.json": doc, "01.tsr": authority.stamp(place / "heads")}
     out = place / story.run
-    seal(store, SealRequest(story.run, out, cast.sealer, checkpoints=kept))
-    shutil.copytree(cast.trust, place / "trust")
+    seal(store, SealRequest(story.run, out, signers.sealer, checkpoints=kept))
+    shutil.copytree(signers.trust, place / "trust")
     add_tsa(place / "trust", authority.root)
     return out, place / "trust"
 
 
 @pytest.fixture(scope="module")
-def stamped(tell, cast, authority, tmp_path_factory):
+def stamped(signers, authority, tmp_path_factory):
     """A bundle whose run was stamped when it had ended, and a trust folder for it."""
     place = tmp_path_factory.mktemp("stamped")
-    return stamped_at(place, now_ms() - 180_000, tell, cast, authority)
+    return stamped_at(place, now_ms() - 180_000, signers, authority)
 
 
-def test_an_insider_is_caught_up_to_the_last_stamp_by_both(stamped, forging, cast, tmp_path):
+def test_an_insider_is_caught_up_to_the_last_stamp_by_both(stamped, forging, signers, tmp_path):
     bundle, trust = stamped
-    forger = forging.Forger(bundle, tmp_path, cast)
+    forger = forging.Forger(bundle, tmp_path, signers)
     records = forger.records()
     place = next(
         i
@@ -356,9 +358,11 @@ def test_a_stamp_over_the_seal_covers_the_ends_of_all_chains_for_both(trusting, 
 
 
 def test_a_stamp_that_came_long_after_the_run_says_what_it_shows(
-    make_bundle, forging, authority, tmp_path, cast
+    make_bundle, forging, authority, tmp_path, signers
 ):
-    old = forging.Forger(make_bundle(tmp_path / "old", start=now_ms() - 86_400_000), tmp_path, cast)
+    old = forging.Forger(
+        make_bundle(tmp_path / "old", start=now_ms() - 86_400_000), tmp_path, signers
+    )
     old.trust(lambda doc: doc)
     add_tsa(old.cast.trust, authority.root)
     (old.path / "attestation.tsr").write_bytes(authority.stamp(old.path / "attestation.dsse.json"))
@@ -392,10 +396,10 @@ def test_an_authority_that_keeps_silent_ends_in_time(serve):
 
 
 def test_a_stamp_that_came_late_covers_nothing_and_says_so_by_both(
-    tell, cast, authority, tmp_path, forging
+    signers, authority, tmp_path, forging
 ):
     """An insider may rewrite a tail and have it stamped afterwards: that shows nothing of it."""
-    bundle, trust = stamped_at(tmp_path, now_ms() - 3_600_000, tell, cast, authority)
+    bundle, trust = stamped_at(tmp_path, now_ms() - 3_600_000, signers, authority)
     report = verify_bundle(bundle, read_trust(trust))
     assert [str(problem) for problem in report.problems] == []
     assert len(report.unanchored) == 3
@@ -408,8 +412,8 @@ def test_a_stamp_that_came_late_covers_nothing_and_says_so_by_both(
         assert f"signature or time stamp covers {span.partition(': ')[2]}" in alone.stdout
 
 
-def test_a_stamp_tells_how_far_the_clock_of_the_host_was_ahead(tell, cast, authority, tmp_path):
-    bundle, trust = stamped_at(tmp_path, now_ms() + 60_000, tell, cast, authority)
+def test_a_stamp_tells_how_far_the_clock_of_the_host_was_ahead(signers, authority, tmp_path):
+    bundle, trust = stamped_at(tmp_path, now_ms() + 60_000, signers, authority)
     report = verify_bundle(bundle, read_trust(trust))
     (ahead,) = [note for note in report.notes if "the host's clock" in note]
     assert re.fullmatch(
@@ -419,21 +423,19 @@ def test_a_stamp_tells_how_far_the_clock_of_the_host_was_ahead(tell, cast, autho
 
 
 def test_a_clock_is_not_called_ahead_by_less_than_the_accuracy_of_the_stamp(
-    tell, cast, tmp_path, tmp_path_factory
+    signers, tmp_path, tmp_path_factory
 ):
     authority = Authority(tmp_path_factory.mktemp("coarse"))
     config = authority.folder / "config"
     config.write_text(config.read_text().replace("secs:1", "secs:240, millisecs:500"))
-    bundle, trust = stamped_at(tmp_path, now_ms() + 60_000, tell, cast, authority)
+    bundle, trust = stamped_at(tmp_path, now_ms() + 60_000, signers, authority)
     report = verify_bundle(bundle, read_trust(trust))
     assert [note for note in report.notes if "the host's clock" in note] == []
     assert report.problems == ()
 
 
-def test_a_stamp_from_before_its_record_is_refused_by_both(
-    tell, cast, authority, tmp_path, forging
-):
-    bundle, trust = stamped_at(tmp_path, now_ms() + 3_600_000, tell, cast, authority)
+def test_a_stamp_from_before_its_record_is_refused_by_both(signers, authority, tmp_path, forging):
+    bundle, trust = stamped_at(tmp_path, now_ms() + 3_600_000, signers, authority)
     problems = "\n".join(map(str, verify_bundle(bundle, read_trust(trust)).problems))
     assert re.search(r"was stamped 1h01m before record \d+ of \S+ is said to be made", problems)
     alone = forging.alone(bundle, trust)
@@ -442,10 +444,10 @@ def test_a_stamp_from_before_its_record_is_refused_by_both(
 
 
 def test_a_seal_stamped_before_its_newest_record_is_refused_by_both(
-    make_bundle, forging, authority, serve, tmp_path, cast
+    make_bundle, forging, authority, serve, tmp_path, signers
 ):
     ahead = make_bundle(tmp_path / "ahead", start=now_ms() + 3_600_000)
-    forger = forging.Forger(ahead, tmp_path / "copy", cast)
+    forger = forging.Forger(ahead, tmp_path / "copy", signers)
     forger.trust(lambda doc: doc)
     add_tsa(forger.cast.trust, authority.root)
     stamp_bundle(forger.path, serve(authority.reply))

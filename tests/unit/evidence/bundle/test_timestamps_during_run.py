@@ -6,6 +6,7 @@ import threading
 from types import SimpleNamespace
 
 import pytest
+from support.journal_story import Story, make_plan
 
 from drengine.common.errors import StoreFailed
 from drengine.engine.journal.sqlite import SqliteStore
@@ -31,10 +32,10 @@ def asked(monkeypatch):
 
 
 @pytest.fixture
-def running(tell, tmp_path):
+def running(tmp_path):
     """A run at its first gate, in a store on disk."""
     with SqliteStore(tmp_path / "home") as store:
-        story = tell.Story(store, tell.make_plan())
+        story = Story(store, make_plan())
         story.create().reads("preflight").ask("approve-create")
         yield story
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.engine.trust.enroll import KeyToEnrol, enrol
@@ -13,41 +15,41 @@ from drengine.evidence.bundle.verify_bundle import verify_bundle
 
 
 @pytest.fixture(scope="module")
-def unsigned(tell, cast, tmp_path_factory):
+def unsigned(signers, tmp_path_factory):
     """A sealed bundle of a run that was held without `--approvers`."""
     store = MemoryStore()
-    story = tell.recover(tell.Story(store, tell.make_plan()))
+    story = recovery_stories.recover(Story(store, make_plan()))
     out = tmp_path_factory.mktemp("unsigned") / story.run
-    return seal(store, SealRequest(story.run, out, cast.sealer))
+    return seal(store, SealRequest(story.run, out, signers.sealer))
 
 
 @pytest.fixture(scope="module")
-def sealer_only(cast, tmp_path_factory):
+def sealer_only(signers, tmp_path_factory):
     """A trust folder that names nobody who approves."""
     folder = tmp_path_factory.mktemp("sealer") / "trust"
-    enrol(folder, KeyToEnrol("engine", "p256", public_pem(cast.sealing), sealer=True))
+    enrol(folder, KeyToEnrol("engine", "p256", public_pem(signers.sealing), sealer=True))
     return folder
 
 
-def test_a_folder_that_names_nobody_expects_no_signature(unsigned, sealer_only, alone):
+def test_a_folder_that_names_nobody_expects_no_signature(unsigned, sealer_only, verify_standalone):
     report = verify_bundle(unsigned, read_trust(sealer_only))
     assert [str(problem) for problem in report.problems] == []
     assert "4 decisions are not signed." in report.notes
-    done = alone(unsigned, sealer_only)
+    done = verify_standalone(unsigned, sealer_only)
     assert done.returncode == 0, done.stdout
     assert done.stdout.count("the approval is not signed") == 4
 
 
 def test_a_folder_that_names_people_wants_to_be_told_that_none_of_them_signed(
-    unsigned, cast, alone
+    unsigned, signers, verify_standalone
 ):
-    trust = read_trust(cast.trust)
+    trust = read_trust(signers.trust)
     (problem,) = map(str, verify_bundle(unsigned, trust).problems)
     assert "asked for decisions with no register of approvers" in problem
     assert "verify with --unsigned-decisions" in problem
-    assert problem in alone(unsigned, cast.trust).stdout
+    assert problem in verify_standalone(unsigned, signers.trust).stdout
     assert verify_bundle(unsigned, trust, takes_unsigned=True).holds
-    assert alone(unsigned, cast.trust, "--unsigned-decisions").returncode == 0
+    assert verify_standalone(unsigned, signers.trust, "--unsigned-decisions").returncode == 0
 
 
 def test_the_option_does_not_excuse_a_decision_of_a_run_that_has_a_register(forger):
@@ -64,10 +66,10 @@ def test_the_option_does_not_excuse_a_decision_of_a_run_that_has_a_register(forg
     assert "is not signed" in done.stdout
 
 
-def test_a_run_that_asked_nobody_needs_no_register(tell, cast, alone, tmp_path):
+def test_a_run_that_asked_nobody_needs_no_register(signers, verify_standalone, tmp_path):
     store = MemoryStore()
-    story = tell.Story(store, tell.make_plan()).create().reads("preflight")
+    story = Story(store, make_plan()).create().reads("preflight")
     out = tmp_path / story.run
-    seal(store, SealRequest(story.run, out, cast.sealer))
-    assert verify_bundle(out, read_trust(cast.trust)).holds
-    assert alone(out, cast.trust).returncode == 0
+    seal(store, SealRequest(story.run, out, signers.sealer))
+    assert verify_bundle(out, read_trust(signers.trust)).holds
+    assert verify_standalone(out, signers.trust).returncode == 0

@@ -15,6 +15,8 @@ import time
 from pathlib import Path
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 import drengine
@@ -34,9 +36,9 @@ from drengine.runbook.types.runbook import RunClass
 
 
 @pytest.fixture(scope="session")
-def sealed(tell, tmp_path_factory):
+def sealed(tmp_path_factory):
     store = MemoryStore()
-    story = tell.troubled(tell.Story(store, tell.make_plan()))
+    story = recovery_stories.troubled(Story(store, make_plan()))
     return write_evidence(store, story.run, tmp_path_factory.mktemp("sealed") / "evidence")
 
 
@@ -100,8 +102,8 @@ def test_an_untouched_folder_holds_and_says_what_was_not_checked(folder):
     assert report.sums_sha256 == sha256_hex((folder / "SHA256SUMS").read_bytes())
 
 
-def test_an_unfinished_run_holds_too(tell, store, tmp_path):
-    story = tell.recover(tell.Story(store, tell.make_plan()), until="upload")
+def test_an_unfinished_run_holds_too(store, tmp_path):
+    story = recovery_stories.recover(Story(store, make_plan()), until="upload")
     assert verify_folder(write_evidence(store, story.run, tmp_path / "e")).holds
 
 
@@ -296,8 +298,8 @@ def test_facts_of_a_gate_changed_after_the_approval_are_caught(folder, journal):
 # 8, 21: the plan
 
 
-def test_a_plan_swapped_after_the_run_is_caught(folder, tell):
-    other = tell.make_plan(RunClass.INCIDENT)
+def test_a_plan_swapped_after_the_run_is_caught(folder):
+    other = make_plan(RunClass.INCIDENT)
     (folder / "plan.json").write_bytes(canonical(other.to_json()) + b"\n")
     reseal(folder)
     assert_caught(
@@ -447,9 +449,9 @@ def test_a_torn_last_line_is_caught(folder, journal):
     assert_caught(folder, "torn")
 
 
-def test_records_of_another_run_are_caught(folder, journal, tell):
+def test_records_of_another_run_are_caught(folder, journal):
     store = MemoryStore()
-    other = tell.recover(tell.Story(store, tell.make_plan(target_hsm="other")))
+    other = recovery_stories.recover(Story(store, make_plan(target_hsm="other")))
     journal.write_bytes(b"".join(store.lines(other.run)))
     reseal(folder)
     assert_caught(folder, "it belongs to run")
@@ -572,8 +574,8 @@ def test_a_whole_rewrite_is_not_seen_and_the_notes_say_so(folder, journal):
     assert report.sums_sha256 != sha256_hex(write_sums(dict.fromkeys(["a"], "b" * 64)))
 
 
-def test_sources_of_a_store_are_the_run_and_its_children_only(tell, store, troubled_run):
-    tell.Story(store, tell.make_plan(target_hsm="other")).create()
+def test_sources_of_a_store_are_the_run_and_its_children_only(store, troubled_run):
+    Story(store, make_plan(target_hsm="other")).create()
     assert all(
         run.startswith(troubled_run.run) for run in read_sources(store, troubled_run.run).lines
     )

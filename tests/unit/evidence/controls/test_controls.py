@@ -5,24 +5,26 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 
 from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.types import CeremonyFacts, ClockFacts, CustodyFacts
 
 
-def split_knowledge(facts, **held):
+def split_knowledge(collect_facts, **held):
     """Return what is said of split knowledge (PCI DSS 3.7.6) where that ceremony was held."""
     ceremony = CeremonyFacts("ab" * 32, "contribute", ("Ann", "Ben"), "Olga", (), True, ())
     custody = CustodyFacts("cd" * 32, 2, ("a", "b", "c"), (), (replace(ceremony, **held),))
-    made = tuple(replace(each, ceremony="contribute") for each in facts.deliveries)
-    facts = replace(facts, custody=custody, deliveries=made)
-    return next(each for each in supports_of(facts) if each.control.id == "3.7.6")
+    made = tuple(replace(each, ceremony="contribute") for each in collect_facts.deliveries)
+    collect_facts = replace(collect_facts, custody=custody, deliveries=made)
+    return next(each for each in supports_of(collect_facts) if each.control.id == "3.7.6")
 
 
 @pytest.fixture
-def real(tell, store, facts):
+def real(store, collect_facts):
     """A recovery in Azure, not in a lab."""
-    return facts(tell.recover(tell.Story(store, tell.make_plan(lab=False))))
+    return collect_facts(recovery_stories.recover(Story(store, make_plan(lab=False))))
 
 
 def test_each_custodian_on_a_machine_of_their_own_splits_knowledge(real):
@@ -34,15 +36,15 @@ def test_keys_that_may_have_met_on_one_machine_split_nothing(real, held):
     assert any("machine" in why for why in split_knowledge(real, **held).missing)
 
 
-def test_a_lab_supports_no_control_about_people(plain_run, facts):
-    found = supports_of(facts(plain_run))
+def test_a_lab_supports_no_control_about_people(plain_run, collect_facts):
+    found = supports_of(collect_facts(plain_run))
     about = [each for each in found if "a lab shows nothing about people" in each.missing]
     assert {"AC-5", "3.7.6"} <= {each.control.id for each in about}
     assert not any(each.is_supported for each in about)
 
 
-def redundancy(facts):
-    return next(each for each in supports_of(facts) if each.control.id == "A.8.14")
+def redundancy(collect_facts):
+    return next(each for each in supports_of(collect_facts) if each.control.id == "A.8.14")
 
 
 def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
@@ -53,8 +55,8 @@ def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
 
 
 def test_steps_that_were_skipped_count_as_driven_by_nobody(real):
-    def driven(facts):
-        told = " ".join(why for each in supports_of(facts) for why in each.because)
+    def driven(collect_facts):
+        told = " ".join(why for each in supports_of(collect_facts) for why in each.because)
         return int(told.partition(" steps driven")[0].rsplit(" ", 1)[-1])
 
     root, *others = real.runs
@@ -92,8 +94,10 @@ def test_the_limit_of_four_hours_names_the_notice_that_sets_it(real):
 
 
 def test_a_refreshed_standby_shows_that_a_backup_can_be_restored(real):
-    def tested(facts):
-        return next(each for each in supports_of(facts) if each.control.id == "A.8.13").because
+    def tested(collect_facts):
+        return next(
+            each for each in supports_of(collect_facts) if each.control.id == "A.8.13"
+        ).because
 
     def as_refresh(step):
         return replace(step, action="standby.refresh") if step.action == "hsm.restore" else step

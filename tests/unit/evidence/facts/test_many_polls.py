@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from support import journal_story
+from support.journal_story import Story, make_plan
 
 from drengine.common.errors import JournalDamaged
 from drengine.engine.state.records import Record
@@ -12,16 +14,16 @@ from drengine.evidence.facts.collect import FactCollector, collect
 from drengine.evidence.facts.json_fields import requests
 
 
-def looking(tell, store, *, odd=None):
+def looking(store, *, odd=None):
     """A run that looked at an operation seven times; one look was refused."""
-    story = tell.Story(store, tell.make_plan())
+    story = Story(store, make_plan())
     say = story.create().reads("preflight").gate("approve-create").running("create-hsm")
     for number in range(1, 8):
         call = story.call("GET", "/op/1", 503 if number == 3 else 202)
         body = {"polls": number, "detail": f"{number} of 7", "exchanges": [call]}
         body["not_before"] = story.now + number
         if number == odd:
-            body["findings"] = [tell.finding("K99", "odd", "warn")]
+            body["findings"] = [journal_story.finding("K99", "odd", "warn")]
         say.wait(1).say(R.OPERATION_POLLED, "create-hsm", **body)
     return story
 
@@ -31,8 +33,8 @@ def records_of(store):
 
 
 @pytest.mark.parametrize("odd", [None, 1, 4, 7])
-def test_looks_passed_over_leave_the_same_facts_as_looks_taken_one_by_one(tell, store, odd):
-    story = looking(tell, store, odd=odd)
+def test_looks_passed_over_leave_the_same_facts_as_looks_taken_one_by_one(store, odd):
+    story = looking(store, odd=odd)
     slowly = FactCollector(story.plan)
     for record in records_of(store):
         slowly.take([record])
@@ -46,8 +48,8 @@ def test_looks_passed_over_leave_the_same_facts_as_looks_taken_one_by_one(tell, 
     assert quickly.runs[0].head_seq == records_of(store)[-1].seq
 
 
-def test_a_clock_that_goes_back_between_looks_is_a_deviation(tell, store):
-    story = looking(tell, store)
+def test_a_clock_that_goes_back_between_looks_is_a_deviation(store):
+    story = looking(store)
     story.now -= 90_000
     call = story.call("GET", "/op/1", 202)
     body = {"polls": 8, "detail": "", "exchanges": [call], "not_before": 0}
@@ -57,8 +59,8 @@ def test_a_clock_that_goes_back_between_looks_is_a_deviation(tell, store):
 
 
 @pytest.mark.parametrize("step", ["restore", "nowhere"])
-def test_a_look_that_was_refused_is_refused_again(tell, store, step):
-    story = looking(tell, store)
+def test_a_look_that_was_refused_is_refused_again(store, step):
+    story = looking(store)
     records = records_of(store)
     wrong = msgspec.structs.replace(records[-1], body={**records[-1].body, "step": step})
     gathering = FactCollector(story.plan)
@@ -79,8 +81,8 @@ def test_a_request_that_went_wrong_is_named_whatever_its_status_is(status, is_na
     assert (len(named), others) == ((1, 0) if is_named else (0, 1))
 
 
-def test_a_look_at_another_step_is_refused_still(tell, store):
-    story = looking(tell, store)
+def test_a_look_at_another_step_is_refused_still(store):
+    story = looking(store)
     records = records_of(store)
     records[-1] = msgspec.structs.replace(records[-1], body={**records[-1].body, "step": "restore"})
     with pytest.raises(JournalDamaged, match="no row"):

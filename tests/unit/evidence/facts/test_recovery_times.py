@@ -6,6 +6,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from support import journal_story, recovery_stories
+from support.journal_story import START_MS, Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.actions.registry import CATALOGUE
@@ -60,18 +62,18 @@ LISTENER = [{"group": "fog"}]
 
 
 @pytest.fixture
-def run(tell, journals):
+def run(read_journals):
     """Return the facts of a run, and when each step ended. A step is (minutes, its results)."""
 
     def finished(steps, *, summary=None, note="", measure=MEASURE, after=None, **inputs):
         text = "apiVersion: drengine/v1\nkind: Runbook\nname: way\ntitle: A way\nsteps:\n"
         text += "".join(f"  - {{id: {name}, action: {ACTIONS[name]}}}\n" for name in steps)
-        plan = tell.make_plan(root=text, **({} if after else {"incident_at": LOST_AT}), **inputs)
+        plan = make_plan(root=text, **({} if after else {"incident_at": LOST_AT}), **inputs)
         key_path = [{"step": "switch"}] if "switch" in steps else []
         planned = {"recovers": not after, "key_path": key_path, **(summary or {})}
         plan = replace(plan, summary={**plan.summary, **planned})
         store, ended = MemoryStore(), {}
-        story = tell.Story(store, plan, start=after.last.at_ms if after else tell.START_MS)
+        story = Story(store, plan, start=after.last.at_ms if after else START_MS)
         story.create(text=text, actions={name: ACTIONS[name] for name in steps})
         for name, (minutes, results) in steps.items():
             ended[name] = story.reads(name, minutes=minutes, **results).now
@@ -79,7 +81,7 @@ def run(tell, journals):
             story.say(R.NOTE, actor="operator:dana", incident_at=note, why="from the audit log")
         story.say(R.RUN_FINISHED, why="done")
         collector = FactCollector(plan)
-        for records in journals(store).values():
+        for records in read_journals(store).values():
             collector.take(records)
         return collector.facts(measure), ended
 
@@ -87,11 +89,11 @@ def run(tell, journals):
 
 
 @pytest.fixture
-def steps(tell):
+def steps():
     """Return a recovery's steps, with further ones before the search, and that search's result."""
 
     def with_search(found=None, **further):
-        databases = (10, {"evidence": tell.DATABASES})
+        databases = (10, {"evidence": recovery_stories.DATABASES})
         search = (5, {"evidence": ALL_BACK | (found or {})})
         return {"switch": (20, {}), "databases": databases, **further, "users": search}
 
@@ -206,9 +208,11 @@ def test_a_person_can_name_the_start_that_azure_does_not_show(run, steps):
     ("measure", "reached"), [(MEASURE, Reached.NOT_KNOWN), (THIRD_MEASURE, Reached.MET)]
 )
 def test_an_older_plan_that_starts_at_the_log_entry_of_sql_has_no_known_start(
-    tell, run, steps, measure, reached
+    run, steps, measure, reached
 ):
-    logged = tell.finding("T02", "inaccessible") | {"facts": {KEY_LOST: "2026-11-22T09:50:00.4Z"}}
+    logged = journal_story.finding("T02", "inaccessible") | {
+        "facts": {KEY_LOST: "2026-11-22T09:50:00.4Z"}
+    }
     facts, _ = run(steps() | {"switch": (20, {"findings": [logged]})}, measure=measure)
     assert facts.rto.reached is reached
 

@@ -6,6 +6,8 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
+from support import journal_story
+from support.journal_story import Story, make_plan
 
 from drengine.common.ids import child_id
 from drengine.common.times import utc_text
@@ -20,15 +22,15 @@ INES = ("approver:ines",)
 
 
 @pytest.fixture
-def story(tell, store):
-    return tell.Story(store, tell.make_plan()).create()
+def story(store):
+    return Story(store, make_plan()).create()
 
 
 @pytest.fixture
-def parts(facts):
+def parts(collect_facts):
     def minutes_by_party(story):
         spent = Counter()
-        for period in divide_time([facts(story)], story.start, story.now):
+        for period in divide_time([collect_facts(story)], story.start, story.now):
             spent[period.party.value] += period.length_ms
         assert spent.total() == story.now - story.start
         return {party: ms / MINUTE for party, ms in spent.items() if ms}
@@ -57,12 +59,14 @@ def test_a_run_that_has_stopped_at_a_gate_waits_for_its_approver(story, parts):
     assert parts(story) == {"approver": 60}
 
 
-def test_a_parent_is_driven_for_as_long_as_its_child_records_something(story, parts, tell):
-    group = tell.GROUPS[0]
+def test_a_parent_is_driven_for_as_long_as_its_child_records_something(story, parts):
+    group = journal_story.GROUPS[0]
     child = child_id(child_id(story.run, "repoint"), group["name"])
     story.begin("repoint").say(R.GUARDS_HELD, "repoint", findings=[]).say(R.FANOUT_BEGUN, "repoint")
     story.say(R.CHILD_STARTED, "repoint", name=group["name"], run=child, item=group)
-    story.create(child, text=tell.CHILD, path=("repoint",), item=group, parent=story.run, inputs={})
+    story.create(
+        child, text=journal_story.CHILD, path=("repoint",), item=group, parent=story.run, inputs={}
+    )
     story.does("add-key", 8, child).wait(30).open().wait(0.1).open(child)
     assert parts(story) == {"azure": 8, "drengine": 0.3, "operator": 30}
 
@@ -74,9 +78,9 @@ def test_waiting_for_a_result_to_appear_is_the_time_of_azure(story, parts):
 
 
 @pytest.fixture
-def slow_run(story, facts):
+def slow_run(story, collect_facts):
     story.gate("approve-create", 40, approvers=INES).deliver("blob", 25)
-    collected = facts(story.gate("approve-restore", 3, approvers=INES).does("restore", 10))
+    collected = collect_facts(story.gate("approve-restore", 3, approvers=INES).does("restore", 10))
     (blob,) = collected.deliveries
     return replace(collected, deliveries=(replace(blob, is_simulated=False),))
 

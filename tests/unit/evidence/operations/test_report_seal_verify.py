@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 
 from drengine.common.errors import InputError, UsageError
 from drengine.common.times import DAY_MS
@@ -22,21 +24,21 @@ def home(tmp_path):
 
 
 @pytest.fixture
-def run(home, tell, cast):
+def run(home, signers):
     with home.open() as store:
-        return tell.recover(tell.Story(store, tell.make_plan(), cast=cast)).run
+        return recovery_stories.recover(Story(store, make_plan(), cast=signers)).run
 
 
-def test_a_report_verifies_but_not_as_a_sealed_bundle(home, run, cast, tmp_path):
+def test_a_report_verifies_but_not_as_a_sealed_bundle(home, run, signers, tmp_path):
     folder = write_report(home, run, tmp_path / "evidence")
     report = verify(folder)
     assert (report.problems, report.facts.verdict) == ((), Verdict.RECOVERED)
-    assert len(verify(folder, cast.trust).problems) == 1
+    assert len(verify(folder, signers.trust).problems) == 1
 
 
-def test_a_sealed_run_is_marked_and_verifies_only_with_a_trust_folder(home, run, cast, tmp_path):
-    folder = seal(home, run, cast.sealer, tmp_path / run, SealOptions())
-    assert verify(folder, cast.trust).problems == ()
+def test_a_sealed_run_is_marked_and_verifies_only_with_a_trust_folder(home, run, signers, tmp_path):
+    folder = seal(home, run, signers.sealer, tmp_path / run, SealOptions())
+    assert verify(folder, signers.trust).problems == ()
     with home.open() as store:
         assert store.get_document(run, SEALED) == {"by": "operator:ada"}
     with pytest.raises(UsageError):

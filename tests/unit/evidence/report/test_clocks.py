@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from support import journal_story, recovery_stories
+from support.journal_story import Story, make_plan
 from support.markup import unwrapped
 
 from drengine.engine.state.records import RecordType as R
@@ -16,9 +18,9 @@ MINUTE = 60_000
 
 
 @pytest.fixture
-def story(tell, store):
-    plan = tell.make_plan(incident_at="2026-11-22T09:00:00Z", autoheal_window=30 * MINUTE)
-    return tell.Story(store, plan)
+def story(store):
+    plan = make_plan(incident_at="2026-11-22T09:00:00Z", autoheal_window=30 * MINUTE)
+    return Story(store, plan)
 
 
 def answers(story, *ahead):
@@ -27,12 +29,12 @@ def answers(story, *ahead):
     return story.say(R.NOTE, why="looked", exchanges=calls)
 
 
-def test_each_process_is_compared_with_the_answer_that_came_nearest(story, facts):
+def test_each_process_is_compared_with_the_answer_that_came_nearest(story, collect_facts):
     story.create()
     answers(story, 900, -200, 4_000)
     story.wait(1).say(R.RUN_OPENED, owner="other/2", token=2, tool="0")
     answers(story, 125_000, 121_000)
-    found = facts(story)
+    found = collect_facts(story)
     assert [(each.answers, each.ahead_ms) for each in found.clocks] == [(3, -200), (2, 121_000)]
     (off,) = [each for each in found.deviations if each.kind == "clock off"]
     assert off.text.startswith("the host's clock was 2m01s ahead of the services'")
@@ -43,20 +45,22 @@ def test_each_process_is_compared_with_the_answer_that_came_nearest(story, facts
     assert both == "within a second of the services' clocks in each of 2 processes"
 
 
-def test_a_run_without_dated_answers_says_that_its_clock_was_not_compared(story, facts):
-    found = facts(story.create())
+def test_a_run_without_dated_answers_says_that_its_clock_was_not_compared(story, collect_facts):
+    found = collect_facts(story.create())
     assert found.clocks == ()
     assert "its offset from a time source was not measured" in render_html(found)
 
 
-def test_the_first_approval_declares_the_incident_until_somebody_names_the_time(story, facts):
+def test_the_first_approval_declares_the_incident_until_somebody_names_the_time(
+    story, collect_facts
+):
     story.create().reads("preflight").gate("approve-create", approvers=("operator:ada",))
-    (declared,) = facts(story).times
+    (declared,) = collect_facts(story).times
     assert (declared.what, declared.named_by) == ("declared", "operator:ada")
     assert declared.at_ms == story.now
     named = {"detected_at": "2026-11-22T09:05:00Z", "normal_at": "2026-11-22T18:00:00Z"}
     story.say(R.NOTE, actor="operator:dana", declared_at="2026-11-22T09:20:00Z", why="", **named)
-    found = facts(story)
+    found = collect_facts(story)
     assert [each.what for each in found.times] == ["detected", "declared", "normal again"]
     assert {each.named_by for each in found.times} == {"operator:dana"}
     assert not [each for each in found.deviations if each.kind == "note"]
@@ -66,20 +70,23 @@ def test_the_first_approval_declares_the_incident_until_somebody_names_the_time(
     )
 
 
-def test_the_auto_heal_window_is_drawn_from_the_loss(tell, story, facts):
+def test_the_auto_heal_window_is_drawn_from_the_loss(story, collect_facts):
     story.create()
     begun = story.start - 60 * MINUTE
-    assert heal_window(facts(story)) == (begun, begun + 30 * MINUTE), (
+    assert heal_window(collect_facts(story)) == (begun, begun + 30 * MINUTE), (
         "the incident, for want of a log"
     )
-    lost = {**tell.finding("T02", "lost", "warn"), "facts": {"key_lost_at": "2026-11-22T09:20:00Z"}}
+    lost = {
+        **journal_story.finding("T02", "lost", "warn"),
+        "facts": {"key_lost_at": "2026-11-22T09:20:00Z"},
+    }
     story.reads("preflight").gate("approve-create", findings=[lost])
-    assert heal_window(facts(story)) == (begun, begun + 30 * MINUTE)
-    assert "Shaded: the auto-heal" not in render_html(facts(story)), "no database was seen"
+    assert heal_window(collect_facts(story)) == (begun, begun + 30 * MINUTE)
+    assert "Shaded: the auto-heal" not in render_html(collect_facts(story)), "no database was seen"
 
 
-def test_the_report_says_who_set_the_objectives(tell, store, facts):
-    plan = tell.make_plan()
-    story = tell.Story(store, replace(plan, summary={**plan.summary, "objectives_by": "the board"}))
-    page = render_html(facts(tell.recover(story)))
+def test_the_report_says_who_set_the_objectives(store, collect_facts):
+    plan = make_plan()
+    story = Story(store, replace(plan, summary={**plan.summary, "objectives_by": "the board"}))
+    page = render_html(collect_facts(recovery_stories.recover(story)))
     assert "RTO 4h, RPO 1d; set by the board" in unwrapped(page)

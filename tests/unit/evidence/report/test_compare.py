@@ -7,6 +7,8 @@ import re
 from dataclasses import replace
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.cli.main import run
@@ -28,10 +30,12 @@ FRAMEWORKS = {
 
 
 @pytest.fixture(scope="module")
-def told(tell):
-    def make(run_class=RunClass.DRILL, tale=tell.recover, *, lab=True, later_ms=0, **inputs):
+def told():
+    def make(
+        run_class=RunClass.DRILL, tale=recovery_stories.recover, *, lab=True, later_ms=0, **inputs
+    ):
         store = MemoryStore()
-        story = tell.Story(store, tell.make_plan(run_class, lab=lab, **inputs))
+        story = Story(store, make_plan(run_class, lab=lab, **inputs))
         story.now += later_ms
         tale(story)
         return collect(story.plan, {row.run: list(store.read(row.run)) for row in store.runs()})
@@ -89,13 +93,13 @@ def test_a_run_in_a_lab_clears_nothing_that_is_overdue_unless_it_is_counted(told
 TRACKED = ("CP-4", "CA-5", "A.5.27", "10.1", "Art. 13")
 
 
-def supported(facts, doc=None):
-    found = supports_of(facts, follow_up_of(doc, facts))
+def supported(collect_facts, doc=None):
+    found = supports_of(collect_facts, follow_up_of(doc, collect_facts))
     return {each.control.id for each in found if each.is_supported}
 
 
-def test_controls_of_learning_need_tracked_actions_and_not_only_a_list(told, tell):
-    facts = told(tale=tell.troubled)
+def test_controls_of_learning_need_tracked_actions_and_not_only_a_list(told):
+    facts = told(tale=recovery_stories.troubled)
     action = {"id": "CA-1", "title": "Mend", "owner": "ada", "status": "open", "due": ""}
     of_run, of_other = ({"actions": [{**action, "run": run}]} for run in (facts.run, "r-other"))
     late = {"actions": [{**action, "run": facts.run, "due": "2020-01-31"}]}
@@ -141,10 +145,10 @@ def test_a_newer_run_in_a_lab_does_not_stand_for_one_that_was_real(told):
     assert row(coverage_of([lab]), "CP-4").is_lab
 
 
-def test_a_run_that_was_cut_off_does_not_hide_the_one_before(told, tell):
+def test_a_run_that_was_cut_off_does_not_hide_the_one_before(told):
     good = told(lab=False)
     cut = told(
-        tale=lambda story: tell.recover(story, until="upload"),
+        tale=lambda story: recovery_stories.recover(story, until="upload"),
         lab=False,
         later_ms=DAY,
         target_hsm="other",
@@ -152,8 +156,8 @@ def test_a_run_that_was_cut_off_does_not_hide_the_one_before(told, tell):
     assert row(coverage_of([good, cut]), "CP-4(3)").run == good.run
 
 
-def test_a_difference_names_what_changed_and_nothing_else(told, tell):
-    one, other = told(), told(tale=tell.troubled)
+def test_a_difference_names_what_changed_and_nothing_else(told):
+    one, other = told(), told(tale=recovery_stories.troubled)
     assert difference(one, one)["criteria"] == {}
     assert all(each["was_ms"] == each["is_ms"] for each in difference(one, one)["steps"])
     found = difference(one, other)
@@ -164,28 +168,32 @@ def test_a_difference_names_what_changed_and_nothing_else(told, tell):
     assert found["same_runbook"]
 
 
-def test_a_trend_compares_runs_of_one_kind_only(told, tell):
-    runs = [told(), told(RunClass.INCIDENT, lab=False), told(tale=tell.troubled, later_ms=DAY)]
+def test_a_trend_compares_runs_of_one_kind_only(told):
+    runs = [
+        told(),
+        told(RunClass.INCIDENT, lab=False),
+        told(tale=recovery_stories.troubled, later_ms=DAY),
+    ]
     first, _, last = trend_of([runs[0], replace(runs[1], created=runs[0].last), runs[2]])
     assert first["rto_before_ms"] is None
     assert last["rto_before_ms"] == first["rto_ms"]
     assert set(last["slowest"]) < set(last["steps"])
 
 
-def cancelled(tell, minutes):
+def cancelled(minutes):
     def tale(story):
-        tell.recover(story, until="upload")
+        recovery_stories.recover(story, until="upload")
         return story.wait(minutes).say(R.RUN_CANCELLED, actor="operator:dana", reason="enough")
 
     return tale
 
 
-def test_a_trend_does_not_compare_a_run_that_recovered_nothing(told, tell):
+def test_a_trend_does_not_compare_a_run_that_recovered_nothing(told):
     runs = [
         told(),
-        told(tale=cancelled(tell, 90), later_ms=DAY, target_hsm="two"),
-        told(tale=cancelled(tell, 5), later_ms=2 * DAY, target_hsm="three"),
-        told(tale=tell.troubled, later_ms=3 * DAY),
+        told(tale=cancelled(90), later_ms=DAY, target_hsm="two"),
+        told(tale=cancelled(5), later_ms=2 * DAY, target_hsm="three"),
+        told(tale=recovery_stories.troubled, later_ms=3 * DAY),
     ]
     first, second, third, last = trend_of(runs)
     assert [each["rto_ms"] for each in (second, third)] == [None, None]
@@ -195,13 +203,16 @@ def test_a_trend_does_not_compare_a_run_that_recovered_nothing(told, tell):
 
 
 @pytest.fixture
-def drengine(tell, tmp_path, monkeypatch, capsys):
+def drengine(tmp_path, monkeypatch, capsys):
     """A home with two drills, and the command line in it."""
     monkeypatch.setenv("DRENGINE_HOME", str(tmp_path))
     with SqliteStore(tmp_path) as store:
         runs = [
-            tale(tell.Story(store, tell.make_plan(target_hsm=name))).run
-            for name, tale in (("one", tell.recover), ("two", tell.troubled))
+            tale(Story(store, make_plan(target_hsm=name))).run
+            for name, tale in (
+                ("one", recovery_stories.recover),
+                ("two", recovery_stories.troubled),
+            )
         ]
 
     def call(*arguments):

@@ -6,6 +6,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.engine.state.notes import NOTED, done_text
@@ -43,16 +45,16 @@ DISKS = user("dcdisks", "disk encryption set", "microsoft.compute/x", to_switch=
 
 
 @pytest.fixture
-def run(tell, journals):
+def run(read_journals):
     """Finish a run of the named steps, each with its evidence; None makes a person skip it."""
 
     def finished(outputs=None, **evidence):
-        steps = {"keys": tell.KEYS, "databases": tell.DATABASES} | evidence
+        steps = {"keys": recovery_stories.KEYS, "databases": recovery_stories.DATABASES} | evidence
         steps = {name: found for name, found in steps.items() if found is not False}
         text = "apiVersion: drengine/v1\nkind: Runbook\nname: way\ntitle: A way\nsteps:\n"
         text += "".join(f"  - {{id: {name}, action: {ACTIONS[name]}}}\n" for name in steps)
         store = MemoryStore()
-        story = tell.Story(store, tell.make_plan(root=text)).create(text=text)
+        story = Story(store, make_plan(root=text)).create(text=text)
         for name, found in steps.items():
             if found is None:
                 story.say(R.STEP_SKIPPED, name, actor="operator:dana", reason="no time")
@@ -68,7 +70,7 @@ def run(tell, journals):
         known = PageContext(planned_steps(view.plan), {}, ended=ended)
         return SimpleNamespace(
             story=story,
-            facts=collect(story.plan, journals(store)),
+            facts=collect(story.plan, read_journals(store)),
             ended=ended,
             colour=run_word(view, ended)[2],
             page=build_page_parts(view, story.now, known),
@@ -227,9 +229,9 @@ def test_an_empty_plan_is_not_recovered_if_it_may_have_missed_an_instance(run, s
     assert run(**steps).facts.verdict is Verdict.NOT_RECOVERED
 
 
-def test_secondaries_that_need_reseeding_are_counted_everywhere(run, tell):
+def test_secondaries_that_need_reseeding_are_counted_everywhere(run):
     copies = [{"instance": "mi-b", "name": name} for name in ("orders", "ledger")]
-    it = run(databases=tell.DATABASES | {"lost_copies": copies})
+    it = run(databases=recovery_stories.DATABASES | {"lost_copies": copies})
     count = "4 of 6 managed instance databases online; 2 secondaries may need reseeding."
     assert (it.facts.verdict, is_green(it)) == (Verdict.RECOVERED, False)
     assert count in it.ended.lines()
@@ -243,8 +245,8 @@ def test_a_count_says_which_instance_it_lacks(run):
     assert count_databases(it.facts) == (4, 4, 0, ("milate",), 0)
 
 
-def test_an_instance_of_the_inventory_that_was_not_found_is_named(run, tell):
-    it = run(databases=tell.DATABASES | {"not_in_plan": ["migone"]}, users=NO_ONE)
+def test_an_instance_of_the_inventory_that_was_not_found_is_named(run):
+    it = run(databases=recovery_stories.DATABASES | {"not_in_plan": ["migone"]}, users=NO_ONE)
     assert (count_databases(it.facts).without, is_green(it)) == (("migone",), False)
     alone = run(databases={"databases": [], "not_in_plan": ["migone"]}, users=NO_ONE)
     assert alone.facts.verdict is Verdict.NOT_RECOVERED
@@ -302,10 +304,10 @@ def test_a_page_turns_green_when_its_last_task_is_done(run):
     assert is_green(run.again(it.story))
 
 
-def test_a_database_that_was_restoring_before_is_named_and_the_run_has_recovered(run, tell):
+def test_a_database_that_was_restoring_before_is_named_and_the_run_has_recovered(run):
     why = "it was Restoring before the loss"
     restoring = {"instance": "mi-a", "name": "new", "status": "Restoring", "why": why}
-    it = run(databases=tell.DATABASES | {"not_awaited": [restoring]})
+    it = run(databases=recovery_stories.DATABASES | {"not_awaited": [restoring]})
     (online,) = [criterion for criterion in it.facts.criteria if criterion.id == "D1"]
     assert (it.facts.verdict, count_databases(it.facts)) == (Verdict.RECOVERED, (4, 4, 0, (), 0))
     assert online.statement.endswith("except those that were restoring or offline")

@@ -9,6 +9,8 @@ import subprocess
 import sys
 
 import pytest
+from support import recovery_stories
+from support.journal_story import START_MS, Story, make_plan
 
 from drengine.common.ids import RunId
 from drengine.common.times import utc_text
@@ -24,6 +26,7 @@ from drengine.evidence.report.render import (
     render_markdown,
     reports_of,
 )
+from drengine.runbook.types.runbook import RunClass
 
 
 def action(number, **more):
@@ -58,8 +61,10 @@ def text_of(page):
     return " ".join(html.unescape(re.sub(r"<[^>]+>", " ", page)).split())
 
 
-def test_the_report_says_of_every_action_how_it_stands_and_where_it_is_from(plain_run, facts):
-    found = facts(plain_run)
+def test_the_report_says_of_every_action_how_it_stands_and_where_it_is_from(
+    plain_run, collect_facts
+):
+    found = collect_facts(plain_run)
     page = render_html(found, actions_of(found.run))
     section = text_of(page.partition('<section id="actions">')[2].partition("</section>")[0])
     assert "3 open, 1 overdue , 1 done; 1 from this run" in section
@@ -73,23 +78,23 @@ def test_the_report_says_of_every_action_how_it_stands_and_where_it_is_from(plai
         assert words in section, section
 
 
-def test_the_page_for_management_counts_them(plain_run, facts):
-    found = facts(plain_run)
+def test_the_page_for_management_counts_them(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     page = text_of(render_executive(found, actions_of(found.run)))
     assert "3 open, 1 overdue , 1 done; 1 from this run. Lessons: 1." in page
     assert "Corrective actions: none is recorded." in text_of(render_executive(found))
 
 
-def test_markdown_lists_them(plain_run, facts):
-    found = facts(plain_run)
+def test_markdown_lists_them(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     text = render_markdown(found, actions_of(found.run)).replace("\\", "")
     assert "- CA-2 overdue: Mend 2 (ada, due 2026-11-21, run r-before)" in text
     assert "learned: Key cards were in one room" in text
     assert "None is recorded." in render_markdown(found)
 
 
-def test_a_statement_that_none_is_needed_is_shown_with_who_made_it(plain_run, facts):
-    found = facts(plain_run)
+def test_a_statement_that_none_is_needed_is_shown_with_who_made_it(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     said = {"reviews": [{"run": found.run, "by": "ada", "note": "read it all", "at": "today"}]}
     assert "None is needed , says ada (today): read it all" in text_of(render_html(found, said))
 
@@ -97,44 +102,40 @@ def test_a_statement_that_none_is_needed_is_shown_with_who_made_it(plain_run, fa
 @pytest.mark.parametrize(
     "doc", [{}, {"actions": 5}, {"actions": [5, {}]}, {"reviews": "x", "actions": [{"due": []}]}]
 )
-def test_a_document_that_makes_no_sense_makes_no_crash(plain_run, facts, doc):
-    found = facts(plain_run)
+def test_a_document_that_makes_no_sense_makes_no_crash(plain_run, collect_facts, doc):
+    found = collect_facts(plain_run)
     assert follow_up_of(doc, found).of_run == ()
     assert 'id="actions"' in render_html(found, doc)
 
 
-def test_a_step_that_its_condition_left_out_is_no_deviation_to_be_mended(plain_run, facts):
-    assert count_real_deviations(facts(plain_run)) == 0
+def test_a_step_that_its_condition_left_out_is_no_deviation_to_be_mended(plain_run, collect_facts):
+    assert count_real_deviations(collect_facts(plain_run)) == 0
 
 
 NEVER_TESTED = {"every_ms": None, "last": None}
 
 
 @pytest.mark.tools("openssl")
-def test_a_bundle_with_actions_verifies_and_its_report_shows_them(
-    make_bundle, cast, tell, tmp_path
-):
-    run = tell.make_plan().run_id
+def test_a_bundle_with_actions_verifies_and_its_report_shows_them(make_bundle, signers, tmp_path):
+    run = make_plan().run_id
     bundle = make_bundle(tmp_path, actions={**actions_of(run), "tests": NEVER_TESTED})
-    report = verify_bundle(bundle, read_trust(cast.trust))
+    report = verify_bundle(bundle, read_trust(signers.trust))
     assert [str(problem) for problem in report.problems] == []
-    alone = [sys.executable, "-I", str(bundle / "verify.py"), str(bundle), str(cast.trust)]
+    alone = [sys.executable, "-I", str(bundle / "verify.py"), str(bundle), str(signers.trust)]
     done = subprocess.run(alone, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
     assert "Key cards were in one room" in (bundle / "reports/report.html").read_text()
     assert "1 overdue" in (bundle / "reports/executive.html").read_text()
 
 
-def test_an_action_that_is_dropped_from_the_report_alone_is_caught(
-    make_bundle, cast, tell, tmp_path
-):
-    run = tell.make_plan().run_id
+def test_an_action_that_is_dropped_from_the_report_alone_is_caught(make_bundle, signers, tmp_path):
+    run = make_plan().run_id
     bundle = make_bundle(tmp_path, actions=actions_of(run))
     file = bundle / "actions.json"
     doc = json.loads(file.read_bytes())
     doc["actions"] = doc["actions"][:1]
     file.write_text(json.dumps(doc, sort_keys=True, separators=(",", ":")) + "\n")
-    report = verify_bundle(bundle, read_trust(cast.trust))
+    report = verify_bundle(bundle, read_trust(signers.trust))
     told = [str(problem) for problem in report.problems]
     assert any("is not the page that these journals give" in each for each in told), told
 
@@ -147,8 +148,8 @@ def test_a_folder_that_is_not_sealed_shows_them_too(store, plain_run, tmp_path):
     assert "Mend 2" in (folder / "report.html").read_text()
 
 
-def test_every_report_is_given_the_same_actions(plain_run, facts):
-    found = facts(plain_run)
+def test_every_report_is_given_the_same_actions(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     made = reports_of(found, actions_of(found.run))
     for name in ("report.html", "report.md"):
         assert b"Mend 2" in made[name].replace(b"\\", b""), name
@@ -160,16 +161,16 @@ def test_every_report_is_given_the_same_actions(plain_run, facts):
 DAY = 86_400_000
 
 
-def test_the_report_names_the_last_test_of_the_scenario_and_the_next(tell, store):
+def test_the_report_names_the_last_test_of_the_scenario_and_the_next(store):
     def told(name, ago_days, until="end", **more):
-        start = tell.START_MS - ago_days * DAY
+        start = START_MS - ago_days * DAY
         taken_at = utc_text(start - DAY // 2)
-        plan = tell.make_plan(target_hsm=name, taken_at=taken_at, **more)
-        return tell.recover(tell.Story(store, plan, start=start), until=until)
+        plan = make_plan(target_hsm=name, taken_at=taken_at, **more)
+        return recovery_stories.recover(Story(store, plan, start=start), until=until)
 
     older, newer = told("one", 300), told("two", 100)
     told("three", 50, until="upload")  # has not ended
-    told("four", 20, run_class=tell.RunClass.INCIDENT)
+    told("four", 20, run_class=RunClass.INCIDENT)
     now = told("five", 0)
     told("six", -10)  # after it
     document = scenario_document(store, now.run, 365 * DAY)

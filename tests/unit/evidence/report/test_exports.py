@@ -10,9 +10,12 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
+from support import hostile_text, recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
 from drengine.common.errors import InputError
+from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import Reached
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.report.exports import junit_of, oscal_of
@@ -29,17 +32,17 @@ quiet = pytest.mark.filterwarnings(  # WeasyPrint leaves a file for the collecto
     "ignore::DeprecationWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
 HERE = Path(__file__).parent
-READER = HERE.parents[2] / "build" / "oscal" / "bin" / "python"
+READER = HERE.parents[3] / "build" / "oscal" / "bin" / "python"
 CONTROL = {chr(code) for code in (*range(9), *range(11, 32), 0x7F, *range(0x80, 0xA0), 0x202E)}
 
 
-def broken(tell, story):
+def broken(story):
     """A gate for two people that one person opened, in an emergency."""
-    tell.recover(story, until="upload")
+    recovery_stories.recover(story, until="upload")
     story.ask("approve-restore", 2)
     gate = story.states[story.run].steps["approve-restore"].gate
     return story.say(
-        tell.R.GATE_APPROVED,
+        R.GATE_APPROVED,
         "approve-restore",
         actor="simulated:approver:alice",
         request_seq=gate.seq,
@@ -53,22 +56,22 @@ def broken(tell, story):
 
 
 @pytest.fixture(scope="module")
-def tales(tell):
+def tales():
     """Facts of every kind of run there is: whole, troubled, cut off, played on paper, hostile."""
 
-    def told(run_class=RunClass.DRILL, tale=tell.recover, *, lab=True):
+    def told(run_class=RunClass.DRILL, tale=recovery_stories.recover, *, lab=True):
         own = MemoryStore()
-        story = tale(tell.Story(own, tell.make_plan(run_class, lab=lab)))
+        story = tale(Story(own, make_plan(run_class, lab=lab)))
         return collect(story.plan, {row.run: list(own.read(row.run)) for row in own.runs()})
 
     return {
         "recovered": told(),
-        "incident": told(RunClass.INCIDENT, tell.troubled, lab=False),
-        "cut off": told(tale=lambda story: tell.recover(story, until="upload")),
+        "incident": told(RunClass.INCIDENT, recovery_stories.troubled, lab=False),
+        "cut off": told(tale=lambda story: recovery_stories.recover(story, until="upload")),
         "only created": told(tale=lambda story: story.create()),
         "tabletop": told(RunClass.TABLETOP, lambda story: story.create(), lab=False),
-        "glass": told(tale=lambda story: broken(tell, story)),
-        "hostile": tell.poisoned(told(tale=tell.troubled)),
+        "glass": told(tale=broken),
+        "hostile": hostile_text.poisoned(told(tale=recovery_stories.troubled)),
     }
 
 
@@ -116,8 +119,8 @@ def test_oscal_says_what_is_supported_and_what_is_missing(tales):
 
 
 @pytest.mark.parametrize("lab", [True, False])
-def test_the_same_drill_satisfies_controls_in_azure_and_none_in_a_lab(tell, store, facts, lab):
-    found = facts(tell.recover(tell.Story(store, tell.make_plan(lab=lab))))
+def test_the_same_drill_satisfies_controls_in_azure_and_none_in_a_lab(store, collect_facts, lab):
+    found = collect_facts(recovery_stories.recover(Story(store, make_plan(lab=lab))))
     (result,) = json.loads(oscal_of(found))["assessment-results"]["results"]
     states = {row["target"]["status"]["state"] for row in result["findings"]}
     assert ("satisfied" in states) is not lab
@@ -139,8 +142,8 @@ def test_junit_counts_what_failed_and_what_was_not_asked(tales):
         assert [suite.get("name").split(" ")[0] for suite in root][1:] or name == "hostile"
 
 
-def objectives(facts):
-    root = ET.fromstring(junit_of(facts))  # noqa: S314 - our own text
+def objectives(collect_facts):
+    root = ET.fromstring(junit_of(collect_facts))  # noqa: S314 - our own text
     cases = root[0].iterfind("testcase[@classname='objectives']")
     return {case.get("name"): case[0].get("message") if len(case) else "" for case in cases}
 
@@ -172,8 +175,8 @@ def test_an_objective_without_a_target_is_skipped(tales):
     assert root_counts(replace(found, rpo=rpo))["skipped"] == "1"
 
 
-def root_counts(facts):
-    return ET.fromstring(junit_of(facts))[0].attrib  # noqa: S314 - our own text
+def root_counts(collect_facts):
+    return ET.fromstring(junit_of(collect_facts))[0].attrib  # noqa: S314 - our own text
 
 
 def test_hostile_text_stays_text_in_every_report(tales):
@@ -250,9 +253,9 @@ def printed(tools, tmp_path):
         pytest.skip(why)
     tools("pdftotext", "pdfinfo")
 
-    def read(facts, render=render_executive):
+    def read(collect_facts, render=render_executive):
         file = tmp_path / "page.pdf"
-        file.write_bytes(pdf_of(render(facts), facts.last.at_ms))
+        file.write_bytes(pdf_of(render(collect_facts), collect_facts.last.at_ms))
         return [
             subprocess.run([*tool, file, *end], capture_output=True, text=True, check=True).stdout
             for tool, end in (

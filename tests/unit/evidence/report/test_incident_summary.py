@@ -6,8 +6,10 @@ import html
 from dataclasses import replace
 
 import pytest
-from support.told_estate import INCIDENT
-from unit.evidence.incident_night import night, shown
+from support import recovery_stories
+from support.journal_story import Story, make_plan
+from support.recovery_journals import INCIDENT
+from unit.recover.incident.incident_home import incident_home, report_text
 
 from drengine.evidence.facts.recovery_times import ListenerOutage
 from drengine.evidence.report.charts import incident_chart
@@ -15,7 +17,7 @@ from drengine.evidence.report.incident_summary import round_parts, summarize_inc
 from drengine.evidence.report.render import render_html
 from drengine.evidence.report.times import describe_auto_heal
 
-__all__ = ["night"]  # a fixture
+__all__ = ["incident_home"]  # a fixture
 
 MINUTE = 60_000
 LOSS = {
@@ -29,12 +31,12 @@ LOSS = {
 
 
 @pytest.fixture
-def recover(tell, store, facts):
+def recover(store, collect_facts):
     def recovery(*, loss=None, **inputs):
-        plan = tell.make_plan(**{"incident_at": INCIDENT, **inputs})
+        plan = make_plan(**{"incident_at": INCIDENT, **inputs})
         if loss:
             plan = replace(plan, summary={**plan.summary, "loss": loss})
-        return facts(tell.recover(tell.Story(store, plan)))
+        return collect_facts(recovery_stories.recover(Story(store, plan)))
 
     return recovery
 
@@ -138,11 +140,11 @@ def test_the_timeline_has_every_irreversible_step_however_short(recover):
     assert chart.rows[-1].note == "2 times"
 
 
-def test_verify_prints_the_summary_of_the_page(night):
-    night.estate.recover()
-    folder = night.folder()
-    on_page = html.unescape(shown(folder, "summary")).removeprefix("What happened ")
+def test_verify_prints_the_summary_of_the_page(incident_home):
+    incident_home.estate.recover()
+    folder = incident_home.folder()
+    on_page = html.unescape(report_text(folder, "summary")).removeprefix("What happened ")
     rows = on_page.partition(" In “Time spent”")[0]
     assert "Service back: After 30m" in rows
     assert "RPO: " in rows
-    assert rows in night.command("verify", folder)
+    assert rows in incident_home.command("verify", folder)

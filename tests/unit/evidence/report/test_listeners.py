@@ -6,7 +6,14 @@ import re
 from dataclasses import replace
 
 import pytest
-from support.told_estate import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate
+from support.recovery_journals import (
+    ELSEWHERE,
+    FOLLOW_UP,
+    INCIDENT,
+    LOCK,
+    RECOVERY,
+    RecoveryJournals,
+)
 
 from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.state.records import RecordType as R
@@ -39,9 +46,9 @@ REPORTED = listener_outputs([LOST]) | store_tasks([LOST.manual_task], hsm="targe
 
 
 @pytest.fixture
-def estate(tell, tmp_path):
+def estate(tmp_path):
     with SqliteStore(tmp_path / "home") as store:
-        yield Estate(tell, store)
+        yield RecoveryJournals(store)
 
 
 @pytest.fixture

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from support import journal_story, recovery_stories
+from support.journal_story import Story, make_plan
+
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.report.render import render_executive, render_html
@@ -10,10 +13,14 @@ LEAVER = ["/", "role", "the-leaver"]
 DROPPED = {"instance": "mi-a", "name": "scratch", "status": "not listed"}
 
 
-def test_keys_and_roles_that_a_younger_backup_lacks_are_counted_and_named(tell, store, facts):
-    keys = {**tell.KEYS, "gone": [{"name": "retired", "version": "7"}]}
-    story = tell.Story(store, tell.make_plan())
-    found = facts(tell.recover(story, keys=keys, roles={**tell.ROLES, "gone": [LEAVER]}))
+def test_keys_and_roles_that_a_younger_backup_lacks_are_counted_and_named(store, collect_facts):
+    keys = {**recovery_stories.KEYS, "gone": [{"name": "retired", "version": "7"}]}
+    story = Story(store, make_plan())
+    found = collect_facts(
+        recovery_stories.recover(
+            story, keys=keys, roles={**recovery_stories.ROLES, "gone": [LEAVER]}
+        )
+    )
     there, short = len(found.keys), render_executive(found)
     assert found.verdict is Verdict.RECOVERED
     assert f"{there} of {there + 1} key versions" in short
@@ -22,29 +29,31 @@ def test_keys_and_roles_that_a_younger_backup_lacks_are_counted_and_named(tell, 
     assert "the-leaver" in render_html(found)
 
 
-def attested(tell, store, monkeypatch, evidence):
+def attested(store, monkeypatch, evidence):
     """Return a recovery whose last proof failed with this evidence, and that two people accept."""
-    story = tell.Story(store, tell.make_plan())
+    story = Story(store, make_plan())
     reads = story.reads
 
     def fails_at_the_end(step, run=None, **more):
         if step != "prove-databases":
             return reads(step, run, **more)
         story.cleared(step).say(R.ANSWER_DONE, step, outputs={})
-        story.say(R.STEP_FAILED, step, error=tell.error("gone"), findings=[], evidence=evidence)
+        story.say(
+            R.STEP_FAILED, step, error=journal_story.error("gone"), findings=[], evidence=evidence
+        )
         said = {"evidence": "ab" * 32, "reason": "CHG-7", "first": "operator:ada"}
         return story.say(R.STEP_ATTESTED, step, actor="operator:bob", **said)
 
     monkeypatch.setattr(story, "reads", fails_at_the_end)
-    return tell.recover(story)
+    return recovery_stories.recover(story)
 
 
 def test_a_database_that_two_people_confirm_as_dropped_is_named_and_fails_no_recovery(
-    tell, store, facts, monkeypatch
+    store, collect_facts, monkeypatch
 ):
-    rows = [*tell.DATABASES["databases"], DROPPED]
+    rows = [*recovery_stories.DATABASES["databases"], DROPPED]
     evidence = {"databases": rows, "dropped": [{"name": "mi-a/scratch"}]}
-    found = facts(attested(tell, store, monkeypatch, evidence))
+    found = collect_facts(attested(store, monkeypatch, evidence))
     assert found.verdict is Verdict.RECOVERED
     assert "mi-a/scratch" in next(each.detail for each in found.criteria if each.id == "D1")
     (accepted,) = (each for each in found.deviations if each.kind == "step attested")
@@ -52,14 +61,14 @@ def test_a_database_that_two_people_confirm_as_dropped_is_named_and_fails_no_rec
 
 
 def test_two_people_make_no_recovery_of_a_database_that_went_during_the_run(
-    tell, store, facts, monkeypatch
+    store, collect_facts, monkeypatch
 ):
-    evidence = {"databases": [*tell.DATABASES["databases"], DROPPED]}
-    assert facts(attested(tell, store, monkeypatch, evidence)).verdict is Verdict.NOT_RECOVERED
+    evidence = {"databases": [*recovery_stories.DATABASES["databases"], DROPPED]}
+    assert collect_facts(attested(store, monkeypatch, evidence)).verdict is Verdict.NOT_RECOVERED
 
 
-def test_a_lost_copy_is_known_although_another_proof_is_missing(tell, store, facts, monkeypatch):
-    story = tell.Story(store, tell.make_plan())
+def test_a_lost_copy_is_known_although_another_proof_is_missing(store, collect_facts, monkeypatch):
+    story = Story(store, make_plan())
     monkeypatch.setattr(story, "child", lambda *_: story)
-    lost = {**tell.DATABASES, "lost_copies": [{"instance": "mi-b", "name": "pay"}]}
-    assert facts(tell.recover(story, databases=lost)).lost_copies
+    lost = {**recovery_stories.DATABASES, "lost_copies": [{"instance": "mi-b", "name": "pay"}]}
+    assert collect_facts(recovery_stories.recover(story, databases=lost)).lost_copies

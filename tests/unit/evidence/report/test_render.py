@@ -6,8 +6,11 @@ from itertools import pairwise
 from xml.etree import ElementTree as ET
 
 import pytest
+from support import hostile_text, recovery_stories
+from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 
+from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.facts.types import FindingFacts
@@ -50,8 +53,11 @@ class Page(HTMLParser):
         return " ".join(" ".join(self.texts).split())
 
 
-def test_hostile_text_in_every_field_stays_text(troubled_run, facts, tell):
-    honest, page = render_html(facts(troubled_run)), render_html(tell.poisoned(facts(troubled_run)))
+def test_hostile_text_in_every_field_stays_text(troubled_run, collect_facts):
+    honest, page = (
+        render_html(collect_facts(troubled_run)),
+        render_html(hostile_text.poisoned(collect_facts(troubled_run))),
+    )
     good, bad = Page(honest), Page(page)
     assert bad.tags <= good.tags
     assert bad.attributes <= good.attributes
@@ -64,14 +70,14 @@ def test_hostile_text_in_every_field_stays_text(troubled_run, facts, tell):
     assert "⟦U+202E⟧" in page
 
 
-def test_hostile_text_cannot_leave_the_style_element(troubled_run, facts, tell):
-    page = render_html(tell.poisoned(facts(troubled_run)))
+def test_hostile_text_cannot_leave_the_style_element(troubled_run, collect_facts):
+    page = render_html(hostile_text.poisoned(collect_facts(troubled_run)))
     assert page.count("</style>") == 1
     assert page.count("<style>") == 1
 
 
-def test_the_page_is_self_contained_and_has_no_script(troubled_run, facts):
-    page = render_html(facts(troubled_run))
+def test_the_page_is_self_contained_and_has_no_script(troubled_run, collect_facts):
+    page = render_html(collect_facts(troubled_run))
     parsed = Page(page)
     assert parsed.tags.isdisjoint({"script", "iframe", "object", "embed", "link", "form", "img"})
     assert not any(name.startswith("on") for name in parsed.attributes)
@@ -81,12 +87,12 @@ def test_the_page_is_self_contained_and_has_no_script(troubled_run, facts):
     assert page.lstrip().startswith("<!DOCTYPE html>")
 
 
-def test_the_same_facts_give_the_same_bytes(troubled_run, facts):
-    assert render_html(facts(troubled_run)) == render_html(facts(troubled_run))
+def test_the_same_facts_give_the_same_bytes(troubled_run, collect_facts):
+    assert render_html(collect_facts(troubled_run)) == render_html(collect_facts(troubled_run))
 
 
-def test_the_timeline_is_well_formed_alone(troubled_run, facts):
-    root = ET.fromstring(timeline_svg(facts(troubled_run)))  # noqa: S314 - our own text
+def test_the_timeline_is_well_formed_alone(troubled_run, collect_facts):
+    root = ET.fromstring(timeline_svg(collect_facts(troubled_run)))  # noqa: S314 - our own text
     assert root.tag == "{http://www.w3.org/2000/svg}svg"
 
 
@@ -98,9 +104,9 @@ def test_the_timeline_is_well_formed_alone(troubled_run, facts):
         (RunClass.TABLETOP, False, "TABLETOP", "INCIDENT"),
     ],
 )
-def test_class_and_lab_stand_on_the_page_in_words(tell, run_class, lab, word, other):
+def test_class_and_lab_stand_on_the_page_in_words(run_class, lab, word, other):
     store = MemoryStore()
-    story = tell.recover(tell.Story(store, tell.make_plan(run_class, lab=lab)))
+    story = recovery_stories.recover(Story(store, make_plan(run_class, lab=lab)))
     page = render_html(
         collect(story.plan, {row.run: list(store.read(row.run)) for row in store.runs()})
     )
@@ -111,9 +117,9 @@ def test_class_and_lab_stand_on_the_page_in_words(tell, run_class, lab, word, ot
     assert (f'class="banner {run_class}"') in page
 
 
-def test_an_incident_in_a_lab_is_not_called_a_real_loss(tell):
+def test_an_incident_in_a_lab_is_not_called_a_real_loss():
     store = MemoryStore()
-    story = tell.recover(tell.Story(store, tell.make_plan(RunClass.INCIDENT, lab=True)))
+    story = recovery_stories.recover(Story(store, make_plan(RunClass.INCIDENT, lab=True)))
     page = render_html(
         collect(story.plan, {row.run: list(store.read(row.run)) for row in store.runs()})
     )
@@ -143,39 +149,37 @@ def test_the_words_of_an_incident_close_to_its_objective_stand_apart():
     assert all(end <= begin for (_, end), (begin, _) in pairwise(spans))
 
 
-def test_no_deviation_is_said_plainly(tell, store, facts):
-    story = tell.Story(store, tell.make_plan()).create().reads("preflight")
-    assert "No guard refused, no step was tried twice" in render_html(facts(story))
+def test_no_deviation_is_said_plainly(store, collect_facts):
+    story = Story(store, make_plan()).create().reads("preflight")
+    assert "No guard refused, no step was tried twice" in render_html(collect_facts(story))
 
 
-def test_an_empty_run_renders(tell, store, facts):
-    page = render_html(facts(tell.Story(store, tell.make_plan()).create()))
+def test_an_empty_run_renders(store, collect_facts):
+    page = render_html(collect_facts(Story(store, make_plan()).create()))
     assert "Not finished" in page
 
 
-def test_a_question_that_a_cancelled_run_left_is_not_open_any_more(tell, store, facts):
-    story = tell.Story(store, tell.make_plan()).create().ask("approve-create")
-    assert "◷ open" in render_html(facts(story))
-    page = render_html(facts(story.say(tell.R.RUN_CANCELLED, reason="not needed")))
+def test_a_question_that_a_cancelled_run_left_is_not_open_any_more(store, collect_facts):
+    story = Story(store, make_plan()).create().ask("approve-create")
+    assert "◷ open" in render_html(collect_facts(story))
+    page = render_html(collect_facts(story.say(R.RUN_CANCELLED, reason="not needed")))
     assert "left undecided" in page
     assert "◷" not in page
 
 
-def test_many_children_are_one_row_each(tell, store, facts):
+def test_many_children_are_one_row_each(store, collect_facts):
     groups = [{"name": f"g{n:02}", "id": f"/g{n}"} for n in range(12)]
-    story = tell.Story(store, tell.make_plan(groups=groups)).create()
-    story.begin("repoint").say(tell.R.GUARDS_HELD, "repoint", findings=[]).say(
-        tell.R.FANOUT_BEGUN, "repoint"
-    )
+    story = Story(store, make_plan(groups=groups)).create()
+    story.begin("repoint").say(R.GUARDS_HELD, "repoint", findings=[]).say(R.FANOUT_BEGUN, "repoint")
     for item in groups:
         story.child("repoint", item)
-    drawing = timeline_svg(facts(story))
+    drawing = timeline_svg(collect_facts(story))
     assert drawing.count("(child run)") >= 12
     assert "Set the TDE protector" not in drawing
 
 
-def test_markdown_has_one_row_for_a_child_run_that_went_well_among_many(plain_run, facts):
-    found = facts(plain_run)
+def test_markdown_has_one_row_for_a_child_run_that_went_well_among_many(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     top, child, *_ = found.runs
     many = tuple(replace(child, run=f"{top.run}/each/{n}") for n in range(12))
     failed = replace(child, run=f"{top.run}/each/bad", status="stopped")
@@ -184,21 +188,21 @@ def test_markdown_has_one_row_for_a_child_run_that_went_well_among_many(plain_ru
     assert text.count("/each/bad |") == len(child.steps)
 
 
-def test_numbers_are_read_back_from_the_page(troubled_run, facts):
-    found = facts(troubled_run)
+def test_numbers_are_read_back_from_the_page(troubled_run, collect_facts):
+    found = collect_facts(troubled_run)
     page = render_html(found)
     said = read_numbers(page)
     assert said == numbers_of(found, said["version"])
 
 
-def test_numbers_that_stand_twice_are_not_believed(troubled_run, facts):
-    page = render_html(facts(troubled_run))
+def test_numbers_that_stand_twice_are_not_believed(troubled_run, collect_facts):
+    page = render_html(collect_facts(troubled_run))
     assert read_numbers(page + '<div id="drengine-numbers" data-run="x">') is None
     assert read_numbers("<p>nothing</p>") is None
 
 
-def test_a_long_title_is_shown_whole_where_there_is_room(plain_run, facts):
-    found = facts(plain_run)
+def test_a_long_title_is_shown_whole_where_there_is_room(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     title = "Point the SQL Managed Instances at the new HSM, each"
     chart = chart_of(with_title(found, title))
     assert title in {row.label for row in chart.rows}
@@ -217,9 +221,9 @@ def with_title(found, title):
 
 @pytest.mark.parametrize("minutes", [90, 120, 140, 160])
 def test_no_note_runs_through_an_upright_line_where_another_place_is_free(
-    plain_run, facts, minutes
+    plain_run, collect_facts, minutes
 ):
-    found = facts(plain_run)
+    found = collect_facts(plain_run)
     rto = replace(found.rto, target_ms=minutes * 60_000)
     chart = chart_of(replace(found, rto=rto))
     lines = [line.x for line in chart.lines]
@@ -234,8 +238,10 @@ def runs_through(row, line):
     return start < line < start + width
 
 
-def test_the_page_of_a_tabletop_claims_nothing_that_was_only_talked_through(plain_run, facts):
-    found = facts(plain_run)
+def test_the_page_of_a_tabletop_claims_nothing_that_was_only_talked_through(
+    plain_run, collect_facts
+):
+    found = collect_facts(plain_run)
     top, *children = found.runs
     talked = FindingFacts("after", "tabletop", "info", "nothing was sent", "")
     steps = tuple(replace(step, findings=(talked,), sends=0) for step in top.steps)
@@ -250,8 +256,8 @@ def test_the_page_of_a_tabletop_claims_nothing_that_was_only_talked_through(plai
     assert "succeeded only where reading back showed it" not in page
 
 
-def test_the_report_says_how_long_old_key_versions_must_stay(plain_run, facts):
-    found = facts(plain_run)
+def test_the_report_says_how_long_old_key_versions_must_stay(plain_run, collect_facts):
+    found = collect_facts(plain_run)
     kept = (
         "Keep old key versions, and their rows on the instances, as long as the longest retention"
     )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from support import journal_story
+from support.journal_story import Story, make_plan
 
 from drengine.actions.registry import CATALOGUE
 from drengine.engine.state.records import RecordType as R
@@ -32,19 +34,22 @@ INPUTS = {
 
 
 @pytest.fixture
-def retire(tell, store):
+def retire(store):
     def begin(run_class=RunClass.DRILL, *, lab=True):
-        story = tell.Story(store, tell.make_plan(run_class, root=ROOT, lab=lab, **INPUTS))
+        story = Story(store, make_plan(run_class, root=ROOT, lab=lab, **INPUTS))
         story.create(text=ROOT, inputs=INPUTS, objectives={"rto_ms": None, "rpo_ms": None})
-        found = [tell.finding("key-state", "<b>old</b> is disabled"), tell.finding("guard", "fine")]
+        found = [
+            journal_story.finding("key-state", "<b>old</b> is disabled"),
+            journal_story.finding("guard", "fine"),
+        ]
         return story.does("disable", findings=found)
 
     return begin
 
 
-def test_a_finished_run_says_what_it_was_about_and_what_it_read_back(retire, tell, facts):
-    story = retire().does("delete", findings=[tell.finding("gone", "the key is deleted")])
-    found = facts(story.say(R.RUN_FINISHED, why="done"))
+def test_a_finished_run_says_what_it_was_about_and_what_it_read_back(retire, collect_facts):
+    story = retire().does("delete", findings=[journal_story.finding("gone", "the key is deleted")])
+    found = collect_facts(story.say(R.RUN_FINISHED, why="done"))
     told = summary_of(found)
     assert found.verdict is Verdict.FINISHED
     assert (
@@ -58,23 +63,23 @@ def test_a_finished_run_says_what_it_was_about_and_what_it_read_back(retire, tel
 
 
 def test_a_run_with_an_action_of_another_package_needs_no_proof_of_recovered_keys(
-    tell, store, facts
+    store, collect_facts
 ):
     root = ROOT.replace("key.", "pool.")
-    story = tell.Story(store, tell.make_plan(RunClass.DRILL, root=root, lab=True, **INPUTS))
+    story = Story(store, make_plan(RunClass.DRILL, root=root, lab=True, **INPUTS))
     story.create(text=root, inputs=INPUTS, objectives={"rto_ms": None, "rpo_ms": None})
     for step in ("disable", "delete"):
-        story.does(step, findings=[tell.finding("drained", "the host is out of the pool")])
-    assert facts(story.say(R.RUN_FINISHED, why="done")).verdict is Verdict.FINISHED
+        story.does(step, findings=[journal_story.finding("drained", "the host is out of the pool")])
+    assert collect_facts(story.say(R.RUN_FINISHED, why="done")).verdict is Verdict.FINISHED
 
 
 def test_an_action_that_recovered_nothing_in_earlier_plans_recovers_nothing_now():
     assert [name for name in _RECOVERING_NOTHING if CATALOGUE.actions[name].recovers] == []
 
 
-def test_a_run_that_recovers_nothing_and_was_given_up_is_not_done(retire, facts):
+def test_a_run_that_recovers_nothing_and_was_given_up_is_not_done(retire, collect_facts):
     story = retire().say(R.RUN_CANCELLED, actor="operator:dana", reason="a backup needs the key")
-    found = facts(story)
+    found = collect_facts(story)
     assert found.verdict is Verdict.NOT_DONE
     told = summary_of(found)
     assert "The run was cancelled, as dana decided. Last read back: <b>old</b> is disabled." in told
@@ -82,26 +87,28 @@ def test_a_run_that_recovers_nothing_and_was_given_up_is_not_done(retire, facts)
     assert "Recovery time" not in render_html(found)
 
 
-def test_changes_to_real_systems_are_not_called_a_recovery_of_a_loss(retire, facts):
-    page = render_html(facts(retire(RunClass.INCIDENT, lab=False)))
+def test_changes_to_real_systems_are_not_called_a_recovery_of_a_loss(retire, collect_facts):
+    page = render_html(collect_facts(retire(RunClass.INCIDENT, lab=False)))
     assert "Changes to real systems" in page
     assert "real loss" not in page
 
 
-def test_who_said_that_work_is_done_is_named_and_waiting_for_them_is_no_deviation(retire, facts):
+def test_who_said_that_work_is_done_is_named_and_waiting_for_them_is_no_deviation(
+    retire, collect_facts
+):
     story = retire().running("delete").followed("delete", 1)
     waits = {"code": "DR-W001", "kind": "Waiting", "message": "the run waits for people: do it"}
     story.say(R.STEP_FAILED, "delete", error={**waits, "transient": False})
     story.say(R.STEP_MARKED, "delete", actor="operator:dana", evidence="a" * 64, reason="")
-    found = facts(story)
+    found = collect_facts(story)
     assert ("dana", "said that it is done: Delete it") in {
         (p.name, p.did) for p in people_of(found)
     }
     assert not happenings_of(found)
 
 
-def test_a_command_without_a_check_is_not_said_to_be_read_back(retire, tell, facts):
-    wrote = tell.finding("command", "nothing checks it; the command wrote: ok")
-    found = facts(retire().does("delete", findings=[wrote]).say(R.RUN_FINISHED, why="done"))
+def test_a_command_without_a_check_is_not_said_to_be_read_back(retire, collect_facts):
+    wrote = journal_story.finding("command", "nothing checks it; the command wrote: ok")
+    found = collect_facts(retire().does("delete", findings=[wrote]).say(R.RUN_FINISHED, why="done"))
     assert "The last command has no check; the command wrote: ok." in summary_of(found)
     assert "read back" not in summary_of(found)

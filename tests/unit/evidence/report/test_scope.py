@@ -6,6 +6,8 @@ import re
 from html import unescape
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 
 from drengine.evidence.report.render import render_html
 
@@ -43,14 +45,14 @@ def text_of(page):
 
 
 @pytest.fixture(scope="module")
-def page(tell):
+def page():
     from support.memory_store import MemoryStore
 
     from drengine.evidence.facts.collect import collect
 
     store = MemoryStore()
-    plan = tell.make_plan(source_hsm="contoso", location="northeurope", autoheal_window=1_800_000)
-    story = tell.recover(tell.Story(store, plan))
+    plan = make_plan(source_hsm="contoso", location="northeurope", autoheal_window=1_800_000)
+    story = recovery_stories.recover(Story(store, plan))
     facts = collect(story.plan, {row.run: list(store.read(row.run)) for row in store.runs()})
     return text_of(render_html(facts))
 
@@ -65,6 +67,8 @@ def test_databases_heal_by_themselves_for_as_long_as_the_inputs_say(page):
 
 
 @pytest.mark.parametrize("odd", ["soon", None, {"a": 1}, [1]])
-def test_inputs_of_any_kind_render(tell, store, facts, odd):
-    plan = tell.make_plan(source_hsm=odd, location=odd, autoheal_window=odd)
-    assert "Scope and conditions" in render_html(facts(tell.recover(tell.Story(store, plan))))
+def test_inputs_of_any_kind_render(store, collect_facts, odd):
+    plan = make_plan(source_hsm=odd, location=odd, autoheal_window=odd)
+    assert "Scope and conditions" in render_html(
+        collect_facts(recovery_stories.recover(Story(store, plan)))
+    )

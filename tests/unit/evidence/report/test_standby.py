@@ -7,6 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support import recovery_stories
+from support.journal_story import Story, make_plan
 from support.markup import unwrapped
 
 from drengine.actions.rules.consumers import consumers_can_switch
@@ -34,12 +36,12 @@ from drengine.host.runbooks.library import Library, catalogue, find_shipped
 
 
 @pytest.fixture
-def found(tell, store, facts):
+def found(store, collect_facts):
     """A recovery of a named HSM, whose incident somebody named."""
-    plan = tell.make_plan(
+    plan = make_plan(
         source_hsm="contoso", location="northeurope", incident_at="2026-11-22T09:00:00Z"
     )
-    return facts(tell.recover(tell.Story(store, plan)))
+    return collect_facts(recovery_stories.recover(Story(store, plan)))
 
 
 def shipped(name):

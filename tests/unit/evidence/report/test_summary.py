@@ -6,6 +6,8 @@ import re
 from dataclasses import replace
 
 import pytest
+from support import journal_story, recovery_stories
+from support.journal_story import Story, make_plan
 from support.markup import unwrapped
 
 from drengine.engine.state.records import RecordType as R
@@ -19,12 +21,12 @@ from drengine.evidence.report.summary import happenings_of, not_proved, summary_
 
 
 @pytest.fixture
-def found(tell, store, facts):
+def found(store, collect_facts):
     """A recovery of a named HSM, whose incident somebody named."""
-    plan = tell.make_plan(
+    plan = make_plan(
         source_hsm="contoso", location="northeurope", incident_at="2026-11-22T09:00:00Z"
     )
-    return facts(tell.recover(tell.Story(store, plan)))
+    return collect_facts(recovery_stories.recover(Story(store, plan)))
 
 
 def test_one_paragraph_says_what_was_lost_and_what_came_back(found):
@@ -130,7 +132,7 @@ def test_the_report_assumes_only_what_the_steps_need(found):
     assert "the deleted HSM that Azure still keeps can be reached" in page
 
 
-def test_a_run_that_recovers_nothing_shows_no_recovery_time(tell, store, facts):
+def test_a_run_that_recovers_nothing_shows_no_recovery_time(store, collect_facts):
     root = """\
 apiVersion: drengine/v1
 kind: Runbook
@@ -139,9 +141,9 @@ title: Check a living HSM
 steps:
   - {id: check, title: Check it, action: readiness.check}
 """
-    story = tell.Story(store, tell.make_plan(root=root))
+    story = Story(store, make_plan(root=root))
     story.create(text=root, objectives={"rto_ms": None, "rpo_ms": None})
-    found = facts(story.reads("check").say(R.RUN_FINISHED, why="done"))
+    found = collect_facts(story.reads("check").say(R.RUN_FINISHED, why="done"))
     assert (found.verdict, found.rto.actual_ms) == (Verdict.FINISHED, None)
     assert "Recovery time" not in render_html(found)
 
@@ -151,29 +153,29 @@ def test_what_is_left_for_people_stands_in_the_text_report_too(found):
     assert f"- {work}\n" in render_markdown(replace(found, work_left=(work,)))
 
 
-def test_without_a_named_incident_the_paragraph_claims_no_objective(tell, store, facts):
-    plan = tell.make_plan(source_hsm="contoso", incident_at=tell.make_plan().created_at)
-    told = summary_of(facts(tell.recover(tell.Story(store, plan))))
+def test_without_a_named_incident_the_paragraph_claims_no_objective(store, collect_facts):
+    plan = make_plan(source_hsm="contoso", incident_at=make_plan().created_at)
+    told = summary_of(collect_facts(recovery_stories.recover(Story(store, plan))))
     assert "no one named the time" in told
     assert "after the plan was made; whether that met the objective of 4h is not known" in told
 
 
-def test_a_run_that_was_cancelled_says_so_and_by_whom(tell, store, facts):
-    story = tell.Story(store, tell.make_plan(source_hsm="contoso")).create().does("create-hsm")
+def test_a_run_that_was_cancelled_says_so_and_by_whom(store, collect_facts):
+    story = Story(store, make_plan(source_hsm="contoso")).create().does("create-hsm")
     story.say(R.RUN_CANCELLED, actor="operator:dana", reason="the source came back")
-    found = facts(story)
+    found = collect_facts(story)
     assert "It was not recovered: the run was cancelled, as dana decided." in summary_of(found)
     assert ("dana", "cancelled the run") in {(each.name, each.did) for each in people_of(found)}
     assert "billed by the hour" in render_html(found)
 
 
-def test_a_run_that_cleaned_up_after_a_no_names_the_person_and_not_the_engine(tell, store, facts):
-    story = tell.Story(store, tell.make_plan(source_hsm="contoso")).create().does("create-hsm")
+def test_a_run_that_cleaned_up_after_a_no_names_the_person_and_not_the_engine(store, collect_facts):
+    story = Story(store, make_plan(source_hsm="contoso")).create().does("create-hsm")
     story.ask("approve-create", 2, {}).approve(
         "approve-create", "approver:bob", "no", R.GATE_REJECTED
     )
     story.say(R.RUN_ROLLBACK, reason="cleans up").say(R.RUN_ROLLED_BACK, why="undone")
-    told = summary_of(facts(story))
+    told = summary_of(collect_facts(story))
     assert "It was not recovered: the run was rolled back, as bob decided." in told
 
 
@@ -209,8 +211,8 @@ def test_a_run_without_an_inventory_does_not_prove_that_no_key_is_missing(found)
     assert not_proved(uncompared)[3].startswith("That no key is missing")
 
 
-def test_whatever_was_noted_several_times_is_told_once(troubled_run, facts):
-    found = facts(troubled_run)
+def test_whatever_was_noted_several_times_is_told_once(troubled_run, collect_facts):
+    found = collect_facts(troubled_run)
     told = [(each.kind, each.told) for each in happenings_of(found)]
     assert len(told) == len(set(told))
     assert not any("`when` is false" in words for _, words in told)
@@ -226,22 +228,22 @@ def test_the_tiles_and_the_chart_with_the_objective_come_before_the_summary(foun
     assert page.index('id="controls"') > page.index('id="heads"')
 
 
-def test_the_ticket_and_the_purpose_of_the_plan_stand_in_the_report(tell, store, facts):
-    plan = tell.make_plan()
+def test_the_ticket_and_the_purpose_of_the_plan_stand_in_the_report(store, collect_facts):
+    plan = make_plan()
     about = {"reference": "INC-4711", "purpose": "the region burned"}
     plan = replace(plan, summary={**plan.summary, **about})
-    page = render_html(facts(tell.recover(tell.Story(store, plan))))
+    page = render_html(collect_facts(recovery_stories.recover(Story(store, plan))))
     assert "<b>INC-4711</b> the region burned" in page
 
 
-def test_what_weakens_the_evidence_stands_before_what_mended_itself(troubled_run, facts):
-    grave = [each.severity for each in happenings_of(facts(troubled_run))]
+def test_what_weakens_the_evidence_stands_before_what_mended_itself(troubled_run, collect_facts):
+    grave = [each.severity for each in happenings_of(collect_facts(troubled_run))]
     assert grave == sorted(grave, key=["high", "medium", "low"].index)
     assert {"medium", "low"} <= set(grave)
 
 
-def test_each_deviation_has_a_severity_that_the_report_explains_once(troubled_run, facts):
-    found = facts(troubled_run)
+def test_each_deviation_has_a_severity_that_the_report_explains_once(troubled_run, collect_facts):
+    found = collect_facts(troubled_run)
     levels = {(each.kind, bool(each.resolution)): each.level for each in found.deviations}
     assert levels["warning", False] == "medium"
     assert levels["attempt failed", True] == "low"
@@ -250,31 +252,31 @@ def test_each_deviation_has_a_severity_that_the_report_explains_once(troubled_ru
     assert render_html(found).count("it weakens what this run proves") == 1
 
 
-def test_custodians_are_named_and_a_machine_that_they_shared_is_told(tell, store, facts):
+def test_custodians_are_named_and_a_machine_that_they_shared_is_told(store, collect_facts):
     held = {"form": "contribute", "names": ["Ann", "Ben"], "combiner": "Olga", "apart": False}
     held |= {"witnesses": ["Wanda"], "required": 2, "custodians": ["a", "b"], "signed": ["Ann"]}
     note = {"attached": "ceremony_transcript", "sha256": "ab" * 32, "size": 1, "findings": []}
-    plan = tell.make_plan(lab=False)
+    plan = make_plan(lab=False)
     discovery = {
         **plan.root.discovery,
         "domain": {"custodians": ["a"], "required": 2, "sha256": "c"},
     }
     plan = replace(plan, root=replace(plan.root, discovery=discovery))
-    story = tell.Story(store, plan).create()
+    story = Story(store, plan).create()
     story.say(R.NOTE, "blob", actor="operator:dana", facts={**held, "deviations": []}, **note)
-    found = facts(story)
+    found = collect_facts(story)
     parts = {(each.name, each.function) for each in people_of(found)}
     assert {("Ann", "custodian"), ("Olga", "combiner"), ("Wanda", "witness")} <= parts
     assert any("private keys stayed apart" in line for line in not_proved(found))
     assert any("on one machine" in limit for limit in found.limits)
 
 
-def test_custodians_without_a_transcript_are_those_that_the_delivery_names(tell, store, facts):
-    story = tell.Story(store, tell.make_plan()).create().reads("preflight").gate("approve-create")
+def test_custodians_without_a_transcript_are_those_that_the_delivery_names(store, collect_facts):
+    story = Story(store, make_plan()).create().reads("preflight").gate("approve-create")
     story.does("create-hsm").does("exchange-key").deliver("blob")
-    (unnamed,) = [each for each in people_of(facts(story)) if each.function == "custodian"]
+    (unnamed,) = [each for each in people_of(collect_facts(story)) if each.function == "custodian"]
     assert (unnamed.name, unnamed.did) == ("not recorded", "opened a share of the security domain")
-    found = facts(story)
+    found = collect_facts(story)
     named = replace(found.deliveries[0], opened_by=("Ann", "erin"), holders=("Ann", "Cem"))
     parts = people_of(replace(found, deliveries=(named,)))
     assert [(each.name, each.did) for each in parts if each.function == "custodian"] == [
@@ -286,13 +288,13 @@ def test_custodians_without_a_transcript_are_those_that_the_delivery_names(tell,
 
 
 def test_databases_that_are_still_inaccessible_are_one_deviation_and_not_one_a_step(
-    tell, store, facts
+    store, collect_facts
 ):
-    story = tell.Story(store, tell.make_plan()).create()
+    story = Story(store, make_plan()).create()
     for step, count in (("preflight", 6), ("create-hsm", 4)):
-        told = tell.finding("T02", f"{count} databases are inaccessible", "warn")
+        told = journal_story.finding("T02", f"{count} databases are inaccessible", "warn")
         story.reads(step, findings=[told])
-    (warning,) = happenings_of(facts(story))
+    (warning,) = happenings_of(collect_facts(story))
     assert (warning.told, warning.times) == ("6 databases are inaccessible", 2)
 
 

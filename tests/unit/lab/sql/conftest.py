@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import pytest
@@ -68,16 +68,25 @@ class InProcess:
         return self.dispatcher.answer(raw)
 
 
+class ArmResponse(NamedTuple):
+    status: int
+    body: Any
+    headers: Mapping[str, str]
+
+
+class CanaryResponse(NamedTuple):
+    status: int
+    body: Any
+
+
 @dataclass
-class World:
+class SqlLab:
     """What a test drives: requests, time, and the state of the HSMs."""
 
     lab: Lab
     wire: InProcess
 
-    def arm(
-        self, method: str, path: str, body: object = None
-    ) -> tuple[int, Any, Mapping[str, str]]:
+    def arm(self, method: str, path: str, body: object = None) -> ArmResponse:
         token = _token(self.lab, OPERATOR, "https://management.azure.com", "operator")
         url = path if path.startswith("https:") else f"https://management.azure.com{path}"
         if "api-version" not in url:
@@ -85,7 +94,9 @@ class World:
         headers = {"authorization": f"Bearer {token}"}
         sent = json.dumps(body).encode() if body is not None else b""
         answer = self.wire.request(method, url, headers=headers, body=sent)
-        return answer.status, json.loads(answer.body) if answer.body else None, answer.headers
+        return ArmResponse(
+            answer.status, json.loads(answer.body) if answer.body else None, answer.headers
+        )
 
     def finished(self, method: str, path: str, body: object = None) -> dict[str, Any]:
         """Send a request, let time pass, and return the last poll's body."""
@@ -109,13 +120,15 @@ class World:
             f"/locations/{location}/instanceFailoverGroups/{name}"
         )
 
-    def canary(self, instance: str, database: str) -> tuple[int, Any]:
-        fqdn = self.arm("GET", self.instance(instance))[1]["properties"]["fullyQualifiedDomainName"]
+    def canary(self, instance: str, database: str) -> CanaryResponse:
+        fqdn = self.arm("GET", self.instance(instance)).body["properties"][
+            "fullyQualifiedDomainName"
+        ]
         answer = self.wire.request("GET", f"https://{fqdn}/databases/{database}/canary")
-        return answer.status, json.loads(answer.body)
+        return CanaryResponse(answer.status, json.loads(answer.body))
 
     def statuses(self, instance: str) -> dict[str, str]:
-        body = self.arm("GET", f"{self.instance(instance)}/databases")[1]
+        body = self.arm("GET", f"{self.instance(instance)}/databases").body
         return {row["name"]: row["properties"]["status"] for row in body["value"]}
 
     def advance(self, seconds: float) -> None:
@@ -225,7 +238,7 @@ def make_hsm(tx: Tx, name: str) -> None:
 
 
 @pytest.fixture(scope="session")
-def materials() -> Iterator[Callable[[int], list[bytes]]]:
+def key_materials() -> Iterator[Callable[[int], list[bytes]]]:
     """RSA keys that all tests of a run share: making them is slow, having them is not."""
     pool = KeyPool()
     made: dict[int, list[bytes]] = {}
@@ -241,7 +254,7 @@ def materials() -> Iterator[Callable[[int], list[bytes]]]:
 
 
 @pytest.fixture
-def world(tmp_path: Path, materials: Callable[[int], list[bytes]]) -> Iterator[World]:
+def sql_lab(tmp_path: Path, key_materials: Callable[[int], list[bytes]]) -> Iterator[SqlLab]:
     clock = LabHomeClock(tmp_path / "clock.json")
     clock.set(speed=0.001)  # time stands still but for `advance`
     store = Store(tmp_path / "lab.db", clock.now_ms)
@@ -263,7 +276,7 @@ def world(tmp_path: Path, materials: Callable[[int], list[bytes]]) -> Iterator[W
         scope.add_groups(tx, ("contoso-dr", "other"), "westeurope")
         make_hsm(tx, "contoso--hsm")
         for key in SPEC.keys:
-            for material in materials(key.size)[: key.versions]:
+            for material in key_materials(key.size)[: key.versions]:
                 version = keystore.new_version("RSA-HSM", material, tx.now_ms)
                 keystore.add_version(tx, "contoso--hsm", key.name, version)
         for principal in estate.principal_ids(SUBSCRIPTION, SPEC):
@@ -279,5 +292,5 @@ def world(tmp_path: Path, materials: Callable[[int], list[bytes]]) -> Iterator[W
         account = resource_id(SUBSCRIPTION, "contoso-dr", kind, "contoso-backups")
         storage.create_account(tx, account, "westeurope")
     estate.build(lab, SPEC)
-    yield World(lab, wire)
+    yield SqlLab(lab, wire)
     store.close()

@@ -14,92 +14,92 @@ HSM = "contoso--hsm.managedhsm.azure.net"
 DAY = 86_400
 
 
-def test_an_outage_turns_databases_inaccessible_after_a_day_only(world: Any) -> None:
-    world.wire.down.add(HSM)
-    world.advance(DAY)
-    assert set(world.statuses("sqlmi-c").values()) == {"Online"}
-    world.advance(1200)
-    assert set(world.statuses("sqlmi-c").values()) == {"Inaccessible"}
+def test_an_outage_turns_databases_inaccessible_after_a_day_only(sql_lab: Any) -> None:
+    sql_lab.wire.down.add(HSM)
+    sql_lab.advance(DAY)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Online"}
+    sql_lab.advance(1200)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Inaccessible"}
 
 
-def test_an_outage_is_bridged_by_a_linked_key_of_the_same_material(world: Any) -> None:
-    world.copy_hsm("contoso--dr")
-    world.link("sqlmi-c", world.key_uri("contoso--dr", "sqlmi-tde-hr"))
-    world.set(outage_buffer=600)
-    world.wire.down.add(HSM)
-    world.advance(3000)
-    assert set(world.statuses("sqlmi-c").values()) == {"Online"}
+def test_an_outage_is_bridged_by_a_linked_key_of_the_same_material(sql_lab: Any) -> None:
+    sql_lab.copy_hsm("contoso--dr")
+    sql_lab.link("sqlmi-c", sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr"))
+    sql_lab.set(outage_buffer=600)
+    sql_lab.wire.down.add(HSM)
+    sql_lab.advance(3000)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Online"}
 
 
-def test_a_refusal_is_not_bridged_by_another_linked_key(world: Any) -> None:
-    world.copy_hsm("contoso--dr")
-    world.link("sqlmi-c", world.key_uri("contoso--dr", "sqlmi-tde-hr"))
-    world.kill_hsm()
-    world.advance(700)
-    assert set(world.statuses("sqlmi-c").values()) == {"Inaccessible"}
+def test_a_refusal_is_not_bridged_by_another_linked_key(sql_lab: Any) -> None:
+    sql_lab.copy_hsm("contoso--dr")
+    sql_lab.link("sqlmi-c", sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr"))
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Inaccessible"}
 
 
-def test_healing_takes_no_longer_than_it_may(world: Any) -> None:
-    world.set(heal_within=100)
-    world.kill_hsm()
-    world.advance(700)
-    world.revive_hsm()
-    world.advance(101)
-    assert set(world.statuses("sqlmi-c").values()) == {"Online"}
+def test_healing_takes_no_longer_than_it_may(sql_lab: Any) -> None:
+    sql_lab.set(heal_within=100)
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    sql_lab.revive_hsm()
+    sql_lab.advance(101)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Online"}
 
 
-def test_an_expired_key_makes_databases_inaccessible(world: Any) -> None:
-    with world.lab.store.transaction() as tx:
+def test_an_expired_key_makes_databases_inaccessible(sql_lab: Any) -> None:
+    with sql_lab.lab.store.transaction() as tx:
         doc = tx.get("hsm.key", "contoso--hsm/sqlmi-tde-hr")
         doc["versions"][-1]["attributes"]["exp"] = tx.now_ms // 1000 + 60
         tx.put("hsm.key", "contoso--hsm/sqlmi-tde-hr", doc)
-    world.advance(1300)
-    assert set(world.statuses("sqlmi-c").values()) == {"Inaccessible"}
-    assert set(world.statuses("sqlmi-a").values()) == {"Online"}
+    sql_lab.advance(1300)
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Inaccessible"}
+    assert set(sql_lab.statuses("sqlmi-a").values()) == {"Online"}
 
 
-def test_a_role_that_is_taken_away_shows_as_missing_permissions(world: Any) -> None:
-    principal = world.arm("GET", world.instance("sqlmi-c"))[1]["identity"]["principalId"]
-    with world.lab.store.transaction() as tx:
+def test_a_role_that_is_taken_away_shows_as_missing_permissions(sql_lab: Any) -> None:
+    principal = sql_lab.arm("GET", sql_lab.instance("sqlmi-c")).body["identity"]["principalId"]
+    with sql_lab.lab.store.transaction() as tx:
         for key, doc in list(tx.find("hsm.role", "contoso--hsm/")):
             if doc["principal"] == principal:
                 tx.delete("hsm.role", key)
-    world.advance(700)
-    row = world.arm("GET", f"{world.instance('sqlmi-c')}/databases/hr")[1]
+    sql_lab.advance(700)
+    row = sql_lab.arm("GET", f"{sql_lab.instance('sqlmi-c')}/databases/hr").body
     found = row["properties"]["extendedAccessibilityInfo"]
     assert found["inaccessibilityReasonErrorCode"] == "AzureKeyVaultMissingPermissions"
-    assert set(world.statuses("sqlmi-a").values()) == {"Online"}
+    assert set(sql_lab.statuses("sqlmi-a").values()) == {"Online"}
 
 
-def test_the_activity_log_tells_when_the_window_of_healing_has_closed(world: Any) -> None:
-    subscription = world.instance("x").split("/")[2]
+def test_the_activity_log_tells_when_the_window_of_healing_has_closed(sql_lab: Any) -> None:
+    subscription = sql_lab.instance("x").split("/")[2]
     path = (
         f"/subscriptions/{subscription}/providers/Microsoft.Insights/eventtypes/management/values"
     )
 
     def told() -> set[str]:
-        return {one["status"]["value"] for one in world.arm("GET", path)[1]["value"]}
+        return {one["status"]["value"] for one in sql_lab.arm("GET", path).body["value"]}
 
-    world.kill_hsm()
-    world.advance(1700)
+    sql_lab.kill_hsm()
+    sql_lab.advance(1700)
     assert told() == {"Started"}
-    world.advance(800)
+    sql_lab.advance(800)
     assert told() == {"Started", "Succeeded"}
 
 
 def test_the_activity_log_tells_when_databases_went_and_came(
-    world: Any, monkeypatch: pytest.MonkeyPatch
+    sql_lab: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world.set(lost_secondary="heals")
-    world.kill_hsm()
-    world.advance(700)
-    world.revive_hsm()
-    world.advance(700)
-    subscription = world.instance("x").split("/")[2]
+    sql_lab.set(lost_secondary="heals")
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    sql_lab.revive_hsm()
+    sql_lab.advance(700)
+    subscription = sql_lab.instance("x").split("/")[2]
     path = (
         f"/subscriptions/{subscription}/providers/Microsoft.Insights/eventtypes/management/values"
     )
-    events = world.arm("GET", path)[1]["value"]
+    events = sql_lab.arm("GET", path).body["value"]
     told = {(e["properties"]["eventName"], e["status"]["value"]) for e in events}
     assert told == {
         ("MakeManagedDbInaccessible", "Started"),
@@ -108,173 +108,176 @@ def test_the_activity_log_tells_when_databases_went_and_came(
     }
     assert len(events) == 6 * 3
     since = events[-1]["eventTimestamp"]
-    narrowed = world.arm(
+    narrowed = sql_lab.arm(
         "GET", f"{path}?$filter=eventTimestamp%20ge%20'{since}'&api-version=2015-04-01"
     )
     assert len(narrowed[1]["value"]) == 18
     later = f"{path}?$filter=eventTimestamp%20ge%20'2999-01-01T00:00:00Z'&api-version=2015-04-01"
-    assert world.arm("GET", later)[1]["value"] == []
+    assert sql_lab.arm("GET", later).body["value"] == []
     monkeypatch.setattr(activity, "PAGE", 7)
-    first = world.arm("GET", path)[1]
-    second = world.arm("GET", first["nextLink"].partition(".com")[2])[1]
-    third = world.arm("GET", second["nextLink"].partition(".com")[2])[1]
+    first = sql_lab.arm("GET", path).body
+    second = sql_lab.arm("GET", first["nextLink"].partition(".com")[2]).body
+    third = sql_lab.arm("GET", second["nextLink"].partition(".com")[2]).body
     assert [*first["value"], *second["value"], *third["value"]] == events
     assert "nextLink" not in third
 
 
-def test_an_old_link_of_the_chain_of_checks_does_nothing(world: Any) -> None:
-    key = world.instance("sqlmi-c").lower()
-    with world.lab.store.transaction() as tx:
+def test_an_old_link_of_the_chain_of_checks_does_nothing(sql_lab: Any) -> None:
+    key = sql_lab.instance("sqlmi-c").lower()
+    with sql_lab.lab.store.transaction() as tx:
         before = len([job for job in tx.jobs() if job.name == "sql.check"])
-    key_checks.check_job(world.lab, {"instance": key, "due_ms": 1})
-    with world.lab.store.transaction() as tx:
+    key_checks.check_job(sql_lab.lab, {"instance": key, "due_ms": 1})
+    with sql_lab.lab.store.transaction() as tx:
         assert len([job for job in tx.jobs() if job.name == "sql.check"]) == before
 
 
-def test_the_operation_history_lists_what_was_done(world: Any) -> None:
-    world.finished("PATCH", world.instance("sqlmi-c"), {"tags": {"drill": "true"}})
-    value = world.arm("GET", f"{world.instance('sqlmi-c')}/operations")[1]["value"]
+def test_the_operation_history_lists_what_was_done(sql_lab: Any) -> None:
+    sql_lab.finished("PATCH", sql_lab.instance("sqlmi-c"), {"tags": {"drill": "true"}})
+    value = sql_lab.arm("GET", f"{sql_lab.instance('sqlmi-c')}/operations").body["value"]
     assert [row["properties"]["state"] for row in value] == ["Succeeded"]
     assert value[0]["properties"]["percentComplete"] == 100
-    assert world.arm("GET", world.instance("sqlmi-c"))[1]["tags"] == {"drill": "true"}
-    one = world.arm("GET", f"{world.instance('sqlmi-c')}/operations/{value[0]['name']}")[1]
+    assert sql_lab.arm("GET", sql_lab.instance("sqlmi-c")).body["tags"] == {"drill": "true"}
+    one = sql_lab.arm("GET", f"{sql_lab.instance('sqlmi-c')}/operations/{value[0]['name']}").body
     assert one == value[0]
 
 
-def test_lists_are_limited_to_the_group_that_was_asked(world: Any) -> None:
-    subscription = world.instance("x").split("/")[2]
-    found = world.arm(
+def test_lists_are_limited_to_the_group_that_was_asked(sql_lab: Any) -> None:
+    subscription = sql_lab.instance("x").split("/")[2]
+    found = sql_lab.arm(
         "GET", f"/subscriptions/{subscription}/providers/Microsoft.Sql/managedInstances"
-    )[1]
+    ).body
     assert [row["name"] for row in found["value"]] == ["sqlmi-a", "sqlmi-b", "sqlmi-c"]
     other = f"/subscriptions/{subscription}/resourceGroups/other/providers/Microsoft.Sql/managedInstances"
-    assert world.arm("GET", other)[1] == {"value": []}
-    assert world.arm("GET", world.instance("nobody"))[0] == 404
+    assert sql_lab.arm("GET", other).body == {"value": []}
+    assert sql_lab.arm("GET", sql_lab.instance("nobody")).status == 404
 
 
-def rotate(world: Any, name: str = "sqlmi-tde-hr") -> str:
+def rotate(sql_lab: Any, name: str = "sqlmi-tde-hr") -> str:
     """Have the policy of a key make a new version by itself; return its identifier."""
     trigger = {"trigger": {"timeAfterCreate": "P30D"}, "action": {"type": "Rotate"}}
-    before = world.key_uri("contoso--hsm", name)
-    with world.lab.store.transaction() as tx:
+    before = sql_lab.key_uri("contoso--hsm", name)
+    with sql_lab.lab.store.transaction() as tx:
         document = tx.get("hsm.key", f"contoso--hsm/{name}")
         document["rotation_policy"] = {
             "lifetimeActions": [trigger],
             "attributes": {"expiryTime": "P90D"},
         }
         rotation.schedule_rotation(tx, tx.get("hsm", "contoso--hsm"), document)
-    with world.lab.store.transaction() as tx:
+    with sql_lab.lab.store.transaction() as tx:
         (job,) = (one for one in tx.jobs() if one.name == rotation.JOB)
-    world.set(check_cycle=DAY, auto_rotation_check=DAY / 2)
-    world.advance((job.due_ms - world.lab.clock.now_ms()) // 1000 - 1)
-    assert world.key_uri("contoso--hsm", name) == before
-    world.advance(2)
-    after = str(world.key_uri("contoso--hsm", name))
+    sql_lab.set(check_cycle=DAY, auto_rotation_check=DAY / 2)
+    sql_lab.advance((job.due_ms - sql_lab.lab.clock.now_ms()) // 1000 - 1)
+    assert sql_lab.key_uri("contoso--hsm", name) == before
+    sql_lab.advance(2)
+    after = str(sql_lab.key_uri("contoso--hsm", name))
     assert after != before
-    with world.lab.store.transaction() as tx:
+    with sql_lab.lab.store.transaction() as tx:
         newest = tx.get("hsm.key", f"contoso--hsm/{name}")["versions"][-1]["attributes"]
     assert newest["exp"] - newest["created"] == 90 * DAY
     return after
 
 
-def follows(world: Any, instance: str) -> None:
-    path = f"{world.instance(instance)}/encryptionProtector/current"
-    found = world.arm("GET", path)[1]["properties"]
+def follows(sql_lab: Any, instance: str) -> None:
+    path = f"{sql_lab.instance(instance)}/encryptionProtector/current"
+    found = sql_lab.arm("GET", path).body["properties"]
     wanted = {
         "serverKeyName": found["serverKeyName"],
         "serverKeyType": "AzureKeyVault",
         "autoRotationEnabled": True,
     }
-    assert world.finished("PUT", path, {"properties": wanted})["status"] == "Succeeded"
+    assert sql_lab.finished("PUT", path, {"properties": wanted})["status"] == "Succeeded"
 
 
-def protector(world: Any, instance: str) -> str:
-    path = f"{world.instance(instance)}/encryptionProtector/current"
-    return str(world.arm("GET", path)[1]["properties"]["uri"])
+def protector(sql_lab: Any, instance: str) -> str:
+    path = f"{sql_lab.instance(instance)}/encryptionProtector/current"
+    return str(sql_lab.arm("GET", path).body["properties"]["uri"])
 
 
-def test_a_key_rotates_by_its_policy_and_a_protector_follows_it_where_it_may(world: Any) -> None:
-    old = protector(world, "sqlmi-c")
-    new = rotate(world)
-    world.advance(2 * DAY)
-    assert protector(world, "sqlmi-c") == old
-    follows(world, "sqlmi-c")
-    world.advance(2 * DAY)
-    assert protector(world, "sqlmi-c") == new
-    assert world.canary("sqlmi-c", "hr")[0] == 200
+def test_a_key_rotates_by_its_policy_and_a_protector_follows_it_where_it_may(sql_lab: Any) -> None:
+    old = protector(sql_lab, "sqlmi-c")
+    new = rotate(sql_lab)
+    sql_lab.advance(2 * DAY)
+    assert protector(sql_lab, "sqlmi-c") == old
+    follows(sql_lab, "sqlmi-c")
+    sql_lab.advance(2 * DAY)
+    assert protector(sql_lab, "sqlmi-c") == new
+    assert sql_lab.canary("sqlmi-c", "hr").status == 200
     names = [
-        one["name"] for one in world.arm("GET", f"{world.instance('sqlmi-c')}/keys")[1]["value"]
+        one["name"]
+        for one in sql_lab.arm("GET", f"{sql_lab.instance('sqlmi-c')}/keys").body["value"]
     ]
     assert len(names) == 3  # the service-managed one, the old one and the new one
 
 
-def test_the_primary_of_a_group_follows_after_its_secondary_only(world: Any) -> None:
-    old = protector(world, "sqlmi-a")
-    follows(world, "sqlmi-a")
-    new = rotate(world, "sqlmi-tde")
-    world.advance(2 * DAY)
-    assert protector(world, "sqlmi-a") == old
-    follows(world, "sqlmi-b")
-    world.advance(2 * DAY)
-    assert (protector(world, "sqlmi-b"), protector(world, "sqlmi-a")) == (new, new)
-    assert world.canary("sqlmi-a", "orders")[0] == 200
+def test_the_primary_of_a_group_follows_after_its_secondary_only(sql_lab: Any) -> None:
+    old = protector(sql_lab, "sqlmi-a")
+    follows(sql_lab, "sqlmi-a")
+    new = rotate(sql_lab, "sqlmi-tde")
+    sql_lab.advance(2 * DAY)
+    assert protector(sql_lab, "sqlmi-a") == old
+    follows(sql_lab, "sqlmi-b")
+    sql_lab.advance(2 * DAY)
+    assert (protector(sql_lab, "sqlmi-b"), protector(sql_lab, "sqlmi-a")) == (new, new)
+    assert sql_lab.canary("sqlmi-a", "orders").status == 200
 
 
 @pytest.mark.slow
 def test_a_protector_that_a_client_changes_meanwhile_is_left_to_the_client(
-    world: Any, monkeypatch: pytest.MonkeyPatch
+    sql_lab: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    old = protector(world, "sqlmi-c")
-    follows(world, "sqlmi-c")
+    old = protector(sql_lab, "sqlmi-c")
+    follows(sql_lab, "sqlmi-c")
     real, said = protectors._rewrap, []
 
     def rewrap(lab: Any, switch: Any) -> Any:
         monkeypatch.undo()
-        path = f"{world.instance('sqlmi-c')}/encryptionProtector/current"
-        name = world.arm("GET", path)[1]["properties"]["serverKeyName"]
+        path = f"{sql_lab.instance('sqlmi-c')}/encryptionProtector/current"
+        name = sql_lab.arm("GET", path).body["properties"]["serverKeyName"]
         wanted = {"serverKeyName": name, "serverKeyType": "AzureKeyVault"}
-        said.append(world.arm("PUT", path, {"properties": wanted})[0])
+        said.append(sql_lab.arm("PUT", path, {"properties": wanted}).status)
         return real(lab, switch)
 
     monkeypatch.setattr(protectors, "_rewrap", rewrap)
-    rotate(world)
-    world.advance(2 * DAY)
+    rotate(sql_lab)
+    sql_lab.advance(2 * DAY)
     assert said == [202]
-    with world.lab.store.transaction() as tx:
+    with sql_lab.lab.store.transaction() as tx:
         assert "sql.protector.rotated sqlmi-c" not in tx.count_effects()
-    assert protector(world, "sqlmi-c") == old
-    assert world.canary("sqlmi-c", "hr")[0] == 200
+    assert protector(sql_lab, "sqlmi-c") == old
+    assert sql_lab.canary("sqlmi-c", "hr").status == 200
 
 
-def test_a_late_heal_may_cost_the_history_of_backups(world: Any) -> None:
-    world.set(late_heal_drops="group-tags-and-history")
-    path = f"{world.instance('sqlmi-c')}/databases/hr"
-    before = world.arm("GET", path)[1]["properties"]["earliestRestorePoint"]
-    world.kill_hsm()
-    world.advance(700 + 1900)
-    world.revive_hsm()
+def test_a_late_heal_may_cost_the_history_of_backups(sql_lab: Any) -> None:
+    sql_lab.set(late_heal_drops="group-tags-and-history")
+    path = f"{sql_lab.instance('sqlmi-c')}/databases/hr"
+    before = sql_lab.arm("GET", path).body["properties"]["earliestRestorePoint"]
+    sql_lab.kill_hsm()
+    sql_lab.advance(700 + 1900)
+    sql_lab.revive_hsm()
     tail = "reevaluateInaccessibleDatabaseState"
-    assert world.finished("POST", f"{world.instance('sqlmi-c')}/{tail}")["status"] == "Succeeded"
-    after = world.arm("GET", path)[1]["properties"]["earliestRestorePoint"]
+    assert (
+        sql_lab.finished("POST", f"{sql_lab.instance('sqlmi-c')}/{tail}")["status"] == "Succeeded"
+    )
+    after = sql_lab.arm("GET", path).body["properties"]["earliestRestorePoint"]
     assert after > before
 
 
-def test_a_late_heal_resets_the_retention_and_the_tags_of_a_database(world: Any) -> None:
-    path = f"{world.instance('sqlmi-c')}/databases/hr"
+def test_a_late_heal_resets_the_retention_and_the_tags_of_a_database(sql_lab: Any) -> None:
+    path = f"{sql_lab.instance('sqlmi-c')}/databases/hr"
     short, long = (f"{path}/backup{one}TermRetentionPolicies/default" for one in ("Short", "Long"))
 
     def settings() -> tuple[int, str, dict[str, str]]:
-        days, weeks, database = (world.arm("GET", one)[1] for one in (short, long, path))
+        days, weeks, database = (sql_lab.arm("GET", one).body for one in (short, long, path))
         kept = days["properties"]["retentionDays"], weeks["properties"]["weeklyRetention"]
         return *kept, database["tags"]
 
-    world.finished("PUT", short, {"properties": {"retentionDays": 35}})
-    world.finished("PUT", long, {"properties": {"weeklyRetention": "P4W"}})
-    world.arm("PATCH", path, {"tags": {"owner": "hr"}})
-    assert world.arm("PUT", long, {"properties": {"yearlyRetention": "P1Y"}})[0] == 400
+    sql_lab.finished("PUT", short, {"properties": {"retentionDays": 35}})
+    sql_lab.finished("PUT", long, {"properties": {"weeklyRetention": "P4W"}})
+    sql_lab.arm("PATCH", path, {"tags": {"owner": "hr"}})
+    assert sql_lab.arm("PUT", long, {"properties": {"yearlyRetention": "P1Y"}}).status == 400
     assert settings() == (35, "P4W", {"owner": "hr"})
-    world.kill_hsm()
-    world.advance(700 + 1900)
-    world.revive_hsm()
-    world.finished("POST", f"{world.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState")
+    sql_lab.kill_hsm()
+    sql_lab.advance(700 + 1900)
+    sql_lab.revive_hsm()
+    sql_lab.finished("POST", f"{sql_lab.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState")
     assert settings() == (7, "PT0S", {})

@@ -10,8 +10,8 @@ from drengine.lab.hsm import roles
 from drengine.lab.sql import state
 
 
-def current(world: Any, instance: str) -> dict[str, Any]:
-    return world.arm("GET", f"{world.instance(instance)}/encryptionProtector/current")[1]
+def current(sql_lab: Any, instance: str) -> dict[str, Any]:
+    return sql_lab.arm("GET", f"{sql_lab.instance(instance)}/encryptionProtector/current").body
 
 
 def body_for(uri: str, *, rotates: bool = False) -> dict[str, Any]:
@@ -26,149 +26,149 @@ def body_for(uri: str, *, rotates: bool = False) -> dict[str, Any]:
     }
 
 
-def path(world: Any, instance: str) -> str:
-    return f"{world.instance(instance)}/encryptionProtector/current"
+def path(sql_lab: Any, instance: str) -> str:
+    return f"{sql_lab.instance(instance)}/encryptionProtector/current"
 
 
-def test_the_primary_may_not_use_material_that_the_secondary_lacks(world: Any) -> None:
-    uri = world.key_uri("contoso--hsm", "sqlmi-tde-hr")
-    world.link("sqlmi-a", uri)
-    before = current(world, "sqlmi-a")
-    ended = world.protect("sqlmi-a", uri)
+def test_the_primary_may_not_use_material_that_the_secondary_lacks(sql_lab: Any) -> None:
+    uri = sql_lab.key_uri("contoso--hsm", "sqlmi-tde-hr")
+    sql_lab.link("sqlmi-a", uri)
+    before = current(sql_lab, "sqlmi-a")
+    ended = sql_lab.protect("sqlmi-a", uri)
     assert ended["status"] == "Failed"
     assert ended["error"]["code"] == "SameKeyMaterialNotFoundOnRemoteServer"
     assert "sqlmi-b" in ended["error"]["message"]
     assert uri in ended["error"]["message"]
-    assert current(world, "sqlmi-a") == before
-    world.link("sqlmi-b", uri)
-    assert world.protect("sqlmi-a", uri)["status"] == "Succeeded"
+    assert current(sql_lab, "sqlmi-a") == before
+    sql_lab.link("sqlmi-b", uri)
+    assert sql_lab.protect("sqlmi-a", uri)["status"] == "Succeeded"
 
 
-def test_auto_rotation_needs_the_same_uri_on_the_secondary(world: Any) -> None:
-    world.copy_hsm("contoso--dr")
-    uri = world.key_uri("contoso--dr")
-    world.link("sqlmi-a", uri)
-    ended = world.finished("PUT", path(world, "sqlmi-a"), body_for(uri, rotates=True))
+def test_auto_rotation_needs_the_same_uri_on_the_secondary(sql_lab: Any) -> None:
+    sql_lab.copy_hsm("contoso--dr")
+    uri = sql_lab.key_uri("contoso--dr")
+    sql_lab.link("sqlmi-a", uri)
+    ended = sql_lab.finished("PUT", path(sql_lab, "sqlmi-a"), body_for(uri, rotates=True))
     assert ended["error"]["code"] == "SameKeyUriNotFoundOnRemoteServer"
-    assert world.protect("sqlmi-a", uri)["status"] == "Succeeded"
+    assert sql_lab.protect("sqlmi-a", uri)["status"] == "Succeeded"
 
 
-def test_a_key_that_is_not_linked_is_refused_at_once(world: Any) -> None:
-    body = body_for(world.key_uri("contoso--hsm", "sqlmi-tde-hr"))
-    status, answer, _ = world.arm("PUT", path(world, "sqlmi-a"), body)
+def test_a_key_that_is_not_linked_is_refused_at_once(sql_lab: Any) -> None:
+    body = body_for(sql_lab.key_uri("contoso--hsm", "sqlmi-tde-hr"))
+    status, answer, _ = sql_lab.arm("PUT", path(sql_lab, "sqlmi-a"), body)
     assert (status, answer["error"]["code"]) == (404, "ServerKeyNotFound")
 
 
-def test_a_second_change_is_refused_while_one_runs(world: Any) -> None:
-    uri = world.key_uri("contoso--hsm", "sqlmi-tde")
-    world.link("sqlmi-c", uri)
-    assert world.arm("PUT", path(world, "sqlmi-c"), body_for(uri))[0] == 202
-    status, answer, _ = world.arm("PUT", path(world, "sqlmi-c"), body_for(uri))
+def test_a_second_change_is_refused_while_one_runs(sql_lab: Any) -> None:
+    uri = sql_lab.key_uri("contoso--hsm", "sqlmi-tde")
+    sql_lab.link("sqlmi-c", uri)
+    assert sql_lab.arm("PUT", path(sql_lab, "sqlmi-c"), body_for(uri)).status == 202
+    status, answer, _ = sql_lab.arm("PUT", path(sql_lab, "sqlmi-c"), body_for(uri))
     assert (status, answer["error"]["code"]) == (409, "EncryptionProtectorChangeInProgress")
-    world.advance(200)
-    assert world.arm("PUT", path(world, "sqlmi-c"), body_for(uri))[0] == 202
+    sql_lab.advance(200)
+    assert sql_lab.arm("PUT", path(sql_lab, "sqlmi-c"), body_for(uri)).status == 202
 
 
-def test_a_change_takes_its_time(world: Any) -> None:
-    uri = world.key_uri("contoso--hsm", "sqlmi-tde")
-    world.link("sqlmi-c", uri)
-    _, _, headers = world.arm("PUT", path(world, "sqlmi-c"), body_for(uri))
-    world.advance(100)
-    assert world.arm("GET", headers["azure-asyncoperation"])[1]["status"] == "InProgress"
-    assert current(world, "sqlmi-c")["properties"]["uri"] != uri
-    world.advance(10)
-    assert world.arm("GET", headers["azure-asyncoperation"])[1]["status"] == "Succeeded"
-    assert current(world, "sqlmi-c")["properties"]["uri"] == uri
+def test_a_change_takes_its_time(sql_lab: Any) -> None:
+    uri = sql_lab.key_uri("contoso--hsm", "sqlmi-tde")
+    sql_lab.link("sqlmi-c", uri)
+    _, _, headers = sql_lab.arm("PUT", path(sql_lab, "sqlmi-c"), body_for(uri))
+    sql_lab.advance(100)
+    assert sql_lab.arm("GET", headers["azure-asyncoperation"]).body["status"] == "InProgress"
+    assert current(sql_lab, "sqlmi-c")["properties"]["uri"] != uri
+    sql_lab.advance(10)
+    assert sql_lab.arm("GET", headers["azure-asyncoperation"]).body["status"] == "Succeeded"
+    assert current(sql_lab, "sqlmi-c")["properties"]["uri"] == uri
 
 
-def test_a_change_with_inaccessible_databases_can_be_refused(world: Any) -> None:
-    world.kill_hsm()
-    world.advance(700)
-    world.copy_hsm("contoso--dr")
-    uri = world.key_uri("contoso--dr", "sqlmi-tde-hr")
-    world.link("sqlmi-c", uri)
-    world.set(protector_put_when_inaccessible="CMKOperationNotAllowed")
-    status, answer, _ = world.arm("PUT", path(world, "sqlmi-c"), body_for(uri))
+def test_a_change_with_inaccessible_databases_can_be_refused(sql_lab: Any) -> None:
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    sql_lab.copy_hsm("contoso--dr")
+    uri = sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr")
+    sql_lab.link("sqlmi-c", uri)
+    sql_lab.set(protector_put_when_inaccessible="CMKOperationNotAllowed")
+    status, answer, _ = sql_lab.arm("PUT", path(sql_lab, "sqlmi-c"), body_for(uri))
     assert (status, answer["error"]["code"]) == (400, "CMKOperationNotAllowed")
 
 
-def test_after_a_reevaluation_the_refused_change_is_accepted(world: Any) -> None:
-    world.kill_hsm()
-    world.advance(700)
-    world.copy_hsm("contoso--dr")
-    uri = world.key_uri("contoso--dr", "sqlmi-tde-hr")
-    world.link("sqlmi-c", uri)
-    world.set(protector_put_when_inaccessible="CMKOperationNotAllowed")
-    again = f"{world.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState"
-    assert world.finished("POST", again)["status"] == "Succeeded"
-    assert world.protect("sqlmi-c", uri)["status"] == "Succeeded"
-    assert world.canary("sqlmi-c", "hr")[0] == 200
+def test_after_a_reevaluation_the_refused_change_is_accepted(sql_lab: Any) -> None:
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    sql_lab.copy_hsm("contoso--dr")
+    uri = sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr")
+    sql_lab.link("sqlmi-c", uri)
+    sql_lab.set(protector_put_when_inaccessible="CMKOperationNotAllowed")
+    again = f"{sql_lab.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState"
+    assert sql_lab.finished("POST", again)["status"] == "Succeeded"
+    assert sql_lab.protect("sqlmi-c", uri)["status"] == "Succeeded"
+    assert sql_lab.canary("sqlmi-c", "hr").status == 200
 
 
 @pytest.mark.parametrize(("is_linked_before", "status"), [(True, "Succeeded"), (False, "Failed")])
 def test_sql_can_refuse_a_key_that_was_linked_after_the_loss(
-    world: Any, is_linked_before: bool, status: str
+    sql_lab: Any, is_linked_before: bool, status: str
 ) -> None:
-    world.set(key_linked_after_loss="refuse")
-    world.copy_hsm("contoso--dr")
-    uri = world.key_uri("contoso--dr", "sqlmi-tde-hr")
+    sql_lab.set(key_linked_after_loss="refuse")
+    sql_lab.copy_hsm("contoso--dr")
+    uri = sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr")
     if is_linked_before:
-        world.link("sqlmi-c", uri)
-    world.kill_hsm()
-    world.advance(700)
-    world.link("sqlmi-c", uri)
-    again = f"{world.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState"
-    assert world.finished("POST", again)["status"] == status
-    assert world.protect("sqlmi-c", uri)["status"] == status
-    assert ("key_linked_after_loss" in world.lab.reached) != is_linked_before
+        sql_lab.link("sqlmi-c", uri)
+    sql_lab.kill_hsm()
+    sql_lab.advance(700)
+    sql_lab.link("sqlmi-c", uri)
+    again = f"{sql_lab.instance('sqlmi-c')}/reevaluateInaccessibleDatabaseState"
+    assert sql_lab.finished("POST", again)["status"] == status
+    assert sql_lab.protect("sqlmi-c", uri)["status"] == status
+    assert ("key_linked_after_loss" in sql_lab.lab.reached) != is_linked_before
 
 
-def test_a_change_alone_brings_databases_back_where_that_is_so(world: Any) -> None:
-    world.kill_hsm()
-    world.advance(4000)
-    world.copy_hsm("contoso--dr")
-    uri = world.key_uri("contoso--dr", "sqlmi-tde-hr")
-    world.link("sqlmi-c", uri)
-    world.set(reevaluate_needed_after_protector=False)
-    assert world.protect("sqlmi-c", uri)["status"] == "Succeeded"
-    assert set(world.statuses("sqlmi-c").values()) == {"Online"}
+def test_a_change_alone_brings_databases_back_where_that_is_so(sql_lab: Any) -> None:
+    sql_lab.kill_hsm()
+    sql_lab.advance(4000)
+    sql_lab.copy_hsm("contoso--dr")
+    uri = sql_lab.key_uri("contoso--dr", "sqlmi-tde-hr")
+    sql_lab.link("sqlmi-c", uri)
+    sql_lab.set(reevaluate_needed_after_protector=False)
+    assert sql_lab.protect("sqlmi-c", uri)["status"] == "Succeeded"
+    assert set(sql_lab.statuses("sqlmi-c").values()) == {"Online"}
 
 
-def test_the_service_managed_key_works_and_is_no_way_out_of_an_outage(world: Any) -> None:
-    before = world.canary("sqlmi-c", "hr")[1]
+def test_the_service_managed_key_works_and_is_no_way_out_of_an_outage(sql_lab: Any) -> None:
+    before = sql_lab.canary("sqlmi-c", "hr").body
     body = {"properties": {"serverKeyName": "ServiceManaged", "serverKeyType": "ServiceManaged"}}
-    assert world.finished("PUT", path(world, "sqlmi-c"), body)["status"] == "Succeeded"
-    assert current(world, "sqlmi-c")["kind"] == "servicemanaged"
-    world.kill_hsm()
-    world.advance(2000)
-    assert world.canary("sqlmi-c", "hr")[1] == before
-    status, answer, _ = world.arm("PUT", path(world, "sqlmi-a"), body)
+    assert sql_lab.finished("PUT", path(sql_lab, "sqlmi-c"), body)["status"] == "Succeeded"
+    assert current(sql_lab, "sqlmi-c")["kind"] == "servicemanaged"
+    sql_lab.kill_hsm()
+    sql_lab.advance(2000)
+    assert sql_lab.canary("sqlmi-c", "hr").body == before
+    status, answer, _ = sql_lab.arm("PUT", path(sql_lab, "sqlmi-a"), body)
     assert (status, answer["error"]["code"]) == (400, "CMKOperationNotAllowed")
 
 
-def test_revalidation_says_whether_the_protector_can_be_used(world: Any) -> None:
-    revalidate = path(world, "sqlmi-c") + "/revalidate"
-    assert world.finished("POST", revalidate)["status"] == "Succeeded"
-    world.kill_hsm()
-    assert world.finished("POST", revalidate)["error"]["code"] == "AkvKeyDeleted"
+def test_revalidation_says_whether_the_protector_can_be_used(sql_lab: Any) -> None:
+    revalidate = path(sql_lab, "sqlmi-c") + "/revalidate"
+    assert sql_lab.finished("POST", revalidate)["status"] == "Succeeded"
+    sql_lab.kill_hsm()
+    assert sql_lab.finished("POST", revalidate)["error"]["code"] == "AkvKeyDeleted"
 
 
-def test_an_instance_without_an_identity_is_refused(world: Any) -> None:
-    with world.lab.store.transaction() as tx:
-        key = world.instance("sqlmi-c").lower()
+def test_an_instance_without_an_identity_is_refused(sql_lab: Any) -> None:
+    with sql_lab.lab.store.transaction() as tx:
+        key = sql_lab.instance("sqlmi-c").lower()
         doc = state.instance(tx, key)
         doc["identity"] |= {"type": "None", "principal_id": None}
         tx.put(state.INSTANCES, key, doc)
-    uri = world.key_uri("contoso--hsm")
+    uri = sql_lab.key_uri("contoso--hsm")
     name = body_for(uri)["properties"]["serverKeyName"]
     body = {"properties": {"serverKeyType": "AzureKeyVault", "uri": uri}}
-    status, answer, _ = world.arm("PUT", f"{world.instance('sqlmi-c')}/keys/{name}", body)
+    status, answer, _ = sql_lab.arm("PUT", f"{sql_lab.instance('sqlmi-c')}/keys/{name}", body)
     assert (status, answer["error"]["code"]) == (400, "AzureKeyVaultNoServerIdentity")
 
 
-def test_a_user_assigned_identity_is_used_when_it_is_primary(world: Any) -> None:
-    identity = f"{world.instance('x').split('/providers/')[0]}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/uami"
-    with world.lab.store.transaction() as tx:
+def test_a_user_assigned_identity_is_used_when_it_is_primary(sql_lab: Any) -> None:
+    identity = f"{sql_lab.instance('x').split('/providers/')[0]}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/uami"
+    with sql_lab.lab.store.transaction() as tx:
         tx.put(
             "arm.identity",
             identity.lower(),
@@ -178,12 +178,12 @@ def test_a_user_assigned_identity_is_used_when_it_is_primary(world: Any) -> None
         "identity": {"type": "UserAssigned", "userAssignedIdentities": {identity: {}}},
         "properties": {"primaryUserAssignedIdentityId": identity},
     }
-    assert world.finished("PATCH", world.instance("sqlmi-c"), body)["status"] == "Succeeded"
-    shown = world.arm("GET", world.instance("sqlmi-c"))[1]
+    assert sql_lab.finished("PATCH", sql_lab.instance("sqlmi-c"), body)["status"] == "Succeeded"
+    shown = sql_lab.arm("GET", sql_lab.instance("sqlmi-c")).body
     assert shown["properties"]["primaryUserAssignedIdentityId"] == identity
     assert shown["identity"]["userAssignedIdentities"][identity]["principalId"] == "uami-oid"
-    assert world.canary("sqlmi-c", "hr")[0] == 503
-    with world.lab.store.transaction() as tx:
+    assert sql_lab.canary("sqlmi-c", "hr").status == 503
+    with sql_lab.lab.store.transaction() as tx:
         roles.assign(
             tx,
             "contoso--hsm",
@@ -192,5 +192,5 @@ def test_a_user_assigned_identity_is_used_when_it_is_primary(world: Any) -> None
             scope="/keys",
             immediate=True,
         )
-    world.advance(700)  # a check may have seen the databases locked in between
-    assert world.canary("sqlmi-c", "hr")[0] == 200
+    sql_lab.advance(700)  # a check may have seen the databases locked in between
+    assert sql_lab.canary("sqlmi-c", "hr").status == 200

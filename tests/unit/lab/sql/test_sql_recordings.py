@@ -39,24 +39,24 @@ def name_of(uri: str) -> str:
     return f"{host.split('.')[0]}_{key}_{version}"
 
 
-def test_linking_a_key(world: Any) -> None:
-    uri = world.key_uri("contoso--hsm", "sqlmi-tde-hr")
-    path = f"{world.instance('sqlmi-a')}/keys/{name_of(uri)}"
+def test_linking_a_key(sql_lab: Any) -> None:
+    uri = sql_lab.key_uri("contoso--hsm", "sqlmi-tde-hr")
+    path = f"{sql_lab.instance('sqlmi-a')}/keys/{name_of(uri)}"
     body = {"properties": {"serverKeyType": "AzureKeyVault", "uri": uri}}
-    status, answer, headers = world.arm("PUT", path, body)
+    status, answer, headers = sql_lab.arm("PUT", path, body)
     real = recorded(TDE, "sql mi key create")
     assert (status, shape(answer)) == (real["status"], shape(real["body"]))
     assert answer["operation"] == real["body"]["operation"]
     for name in LRO_HEADERS:
         assert route(headers[name]) == route(real["headers"][name])
-    poll = world.arm("GET", headers["azure-asyncoperation"])[1]
+    poll = sql_lab.arm("GET", headers["azure-asyncoperation"]).body
     assert shape(poll) == shape(recorded(TDE, "first of ~80 polls")["body"])
     assert poll["status"] == "InProgress"
-    world.advance(5)
-    poll = world.arm("GET", headers["azure-asyncoperation"])[1]
+    sql_lab.advance(5)
+    poll = sql_lab.arm("GET", headers["azure-asyncoperation"]).body
     assert shape(poll) == shape(recorded(TDE, "last poll")["body"])
     assert poll["status"] == "Succeeded"
-    shown = world.arm("GET", path)[1]
+    shown = sql_lab.arm("GET", path).body
     assert shape(shown) == shape(recorded(TDE, "sql mi key show")["body"])
     assert list(shown) == list(recorded(TDE, "sql mi key show")["body"])
 
@@ -71,34 +71,34 @@ def route(text: str) -> list[str]:
     ]
 
 
-def test_the_list_of_keys(world: Any) -> None:
-    rows = world.arm("GET", f"{world.instance('sqlmi-a')}/keys")[1]
+def test_the_list_of_keys(sql_lab: Any) -> None:
+    rows = sql_lab.arm("GET", f"{sql_lab.instance('sqlmi-a')}/keys").body
     real = recorded(TDE, "sql mi key list")["body"]
     assert shape(rows["value"][0]) == shape(real["value"][0])
     assert shape(rows["value"][-1]) == shape(real["value"][-1])
     assert rows["value"][-1]["properties"] == real["value"][-1]["properties"]
 
 
-def test_the_protector(world: Any) -> None:
-    path = f"{world.instance('sqlmi-c')}/encryptionProtector/current"
-    assert shape(world.arm("GET", path)[1]) == shape(
+def test_the_protector(sql_lab: Any) -> None:
+    path = f"{sql_lab.instance('sqlmi-c')}/encryptionProtector/current"
+    assert shape(sql_lab.arm("GET", path).body) == shape(
         recorded(TDE, "tde-key set (final GET)")["body"]
     )
     body = {"properties": {"serverKeyName": "ServiceManaged", "serverKeyType": "ServiceManaged"}}
-    status, answer, headers = world.arm("PUT", path, body)
+    status, answer, headers = sql_lab.arm("PUT", path, body)
     real = recorded(TDE, "tde-key set -g --mi -t -k")
     assert (status, shape(answer)) == (real["status"], shape(real["body"]))
     assert answer["operation"] == real["body"]["operation"]
     assert route(headers["location"]) == route(real["headers"]["location"])
-    world.advance(200)
-    shown = world.arm("GET", path)[1]
+    sql_lab.advance(200)
+    shown = sql_lab.arm("GET", path).body
     real = recorded(TDE, "tde-key show")["body"]
     assert shape(shown) == shape(real)
     assert shown["properties"] == real["properties"]
 
 
-def test_an_instance(world: Any) -> None:
-    shown = world.arm("GET", world.instance("sqlmi-a"))[1]
+def test_an_instance(sql_lab: Any) -> None:
+    shown = sql_lab.arm("GET", sql_lab.instance("sqlmi-a")).body
     real = recorded(FOG, "create: GET primary MI")["body"]
     theirs, ours = shape(real), shape(shown)
     assert theirs["properties"].pop("administrators")
@@ -109,29 +109,29 @@ def test_an_instance(world: Any) -> None:
     assert list(shown) == list(creating)
 
 
-def test_a_failover_group_before_and_after_failover(world: Any) -> None:
-    secondary = world.group("northeurope")
-    assert shape(world.arm("GET", secondary)[1]) == shape(
+def test_a_failover_group_before_and_after_failover(sql_lab: Any) -> None:
+    secondary = sql_lab.group("northeurope")
+    assert shape(sql_lab.arm("GET", secondary).body) == shape(
         recorded(FOG, "GET from secondary")["body"]
     )
-    assert shape(world.arm("GET", world.group("westeurope"))[1]) == shape(
+    assert shape(sql_lab.arm("GET", sql_lab.group("westeurope")).body) == shape(
         recorded(FOG, "final GET")["body"]
     )
-    status, answer, headers = world.arm("POST", f"{secondary}/failover")
+    status, answer, headers = sql_lab.arm("POST", f"{secondary}/failover")
     real = recorded(FOG, "sql instance-failover-group set-primary")
     assert (status, shape(answer)) == (real["status"], shape(real["body"]))
     assert answer["operation"] == real["body"]["operation"]
     for name in ("azure-asyncoperation", "location"):
         assert route(headers[name]) == route(real["headers"][name])
-    world.advance(40)
-    final = world.arm("GET", headers["location"])[1]
+    sql_lab.advance(40)
+    final = sql_lab.arm("GET", headers["location"]).body
     assert shape(final) == shape(recorded(FOG, "final: Location")["body"])
 
 
-def test_a_failure_in_the_body_of_a_poll(world: Any) -> None:
-    uri = world.key_uri("contoso--hsm", "sqlmi-tde-hr")
-    world.link("sqlmi-a", uri)
-    ended = world.protect("sqlmi-a", uri)
+def test_a_failure_in_the_body_of_a_poll(sql_lab: Any) -> None:
+    uri = sql_lab.key_uri("contoso--hsm", "sqlmi-tde-hr")
+    sql_lab.link("sqlmi-a", uri)
+    ended = sql_lab.protect("sqlmi-a", uri)
     file = SQL_RECORDINGS / "lro_failed_SameKeyMaterialNotFoundOnRemoteServer.json"
     real = json.loads(file.read_bytes())["poll_response"]
     assert shape(ended) == shape(real)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import click
 import pytest
-from support.told_estate import INCIDENT, RECOVERY, Estate
+from support.recovery_journals import INCIDENT, RECOVERY, RecoveryJournals
 
 from drengine.cli.recover.import_copy import offer_import
 from drengine.engine.journal.copies import JournalCopy
@@ -18,10 +18,10 @@ from drengine.host.home import Home
     [("", ["y", " RUN "], True), ("old", [""], False), ("unrelated", [], False)],
 )
 def test_only_the_typed_id_imports_a_run_and_a_damaged_copy_does_not_hide_it(
-    tell, store, tmp_path, monkeypatch, hsm, answers, is_imported
+    store, tmp_path, monkeypatch, hsm, answers, is_imported
 ):
     inputs = {"source_hsm": "old", "target_hsm": "new", "incident_at": INCIDENT}
-    run = Estate(tell, store).begin(RECOVERY, **inputs).run
+    run = RecoveryJournals(store).begin(RECOVERY, **inputs).run
     share = tmp_path / "share"
     (share / "r-000000000000" / "journals").mkdir(parents=True)
     JournalCopy(store, share).update_all(run)

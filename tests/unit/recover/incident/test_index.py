@@ -13,8 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
+from support.journal_story import START_MS
 from support.machine_time import MachineTime
-from support.told_estate import ELSEWHERE, INCIDENT, LOCK, RECOVERY, Estate
+from support.recovery_journals import ELSEWHERE, INCIDENT, LOCK, RECOVERY, RecoveryJournals
 
 from drengine.cli import output
 from drengine.cli.main import run
@@ -48,13 +49,13 @@ ALL_KEYS = {"with_key": 5, "total": 5}
 
 
 @pytest.fixture
-def night(tell, tmp_path, monkeypatch):
+def night(tmp_path, monkeypatch):
     """Olga's home, in which the runs are written, and a function that signs one into the kit."""
     monkeypatch.chdir(tmp_path)
-    times_ms = count(tell.START_MS - DAY_MS)  # the kit is older than the runs
+    times_ms = count(START_MS - DAY_MS)  # the kit is older than the runs
     monkeypatch.setattr(Home, "clock", lambda _: SimpleNamespace(now_ms=times_ms.__next__))
     site = kits.Site(tmp_path)
-    times_ms = count(tell.START_MS + DAY_MS)
+    times_ms = count(START_MS + DAY_MS)
     with site.open() as kit, site.home().open() as store:
 
         def publish(story):
@@ -63,7 +64,7 @@ def night(tell, tmp_path, monkeypatch):
             kit.flush()
             return story
 
-        estate = Estate(tell, store, "incident")
+        estate = RecoveryJournals(store, "incident")
         yield SimpleNamespace(site=site, estate=estate, store=store, publish=publish)
 
 

@@ -5,50 +5,60 @@ from __future__ import annotations
 import shutil
 
 from support import kits
-from support.told_estate import ELSEWHERE, INCIDENT, RECOVERY
-from unit.evidence.incident_night import TASK, night, shown
+from support.recovery_journals import ELSEWHERE, INCIDENT, RECOVERY
+from unit.recover.incident.incident_home import TASK, incident_home, report_text
 
 from drengine.kit.journals import KitCopy
 from drengine.runs.check_history.history import accept
 from drengine.runs.history.record_in_kit import record_result
 
-__all__ = ["night"]  # a fixture
+__all__ = ["incident_home"]  # a fixture
 
 
-def publish(night, story):
-    KitCopy(night.kit, night.store, story.run, kits.signer("olga")).update()
-    record_result(night.kit, night.store, story.run, kits.signer("olga"))
-    night.kit.flush()
+def publish(incident_home, story):
+    KitCopy(incident_home.kit, incident_home.store, story.run, kits.signer("olga")).update()
+    record_result(incident_home.kit, incident_home.store, story.run, kits.signer("olga"))
+    incident_home.kit.flush()
     return story
 
 
-def test_the_report_of_the_next_attempt_has_the_one_that_was_given_up(night):
-    night.site.write_config()
+def test_the_report_of_the_next_attempt_has_the_one_that_was_given_up(incident_home):
+    incident_home.site.write_config()
     inputs = {"incident_at": INCIDENT, "source_hsm": "contoso-hsm", "target_hsm": "new"}
-    attempt = night.estate.begin(RECOVERY, **inputs).reads("work", outputs={"work_left": [TASK]})
-    publish(night, attempt)
-    accept(night.kit, "contoso-hsm", [attempt.run], "its machine is lost", kits.signer("olga"))
-    assert "Not recovered: the recovery was abandoned" in shown(night.folder(), "result")
-    recovery = night.estate.recover(**inputs)
-    folder = night.folder(attempt.run)
-    assert (folder.name, attempt.run in shown(folder, "evidence")) == (recovery.run, True)
-    assert "replace the old address" in shown(folder, "open")
-    assert "the evidence of 2 runs" in night.command("verify", folder, "--unsigned-decisions")
+    attempt = incident_home.estate.begin(RECOVERY, **inputs).reads(
+        "work", outputs={"work_left": [TASK]}
+    )
+    publish(incident_home, attempt)
+    accept(
+        incident_home.kit, "contoso-hsm", [attempt.run], "its machine is lost", kits.signer("olga")
+    )
+    assert "Not recovered: the recovery was abandoned" in report_text(
+        incident_home.folder(), "result"
+    )
+    recovery = incident_home.estate.recover(**inputs)
+    folder = incident_home.folder(attempt.run)
+    assert (folder.name, attempt.run in report_text(folder, "evidence")) == (recovery.run, True)
+    assert "replace the old address" in report_text(folder, "open")
+    assert "the evidence of 2 runs" in incident_home.command(
+        "verify", folder, "--unsigned-decisions"
+    )
 
 
-def test_report_prefers_an_incident_to_a_newer_drill_and_names_both(night):
-    recovery = night.estate.recover()
-    drill = night.estate.recover(run_class="drill", **ELSEWHERE)
-    printed = night.command("report")
+def test_report_prefers_an_incident_to_a_newer_drill_and_names_both(incident_home):
+    recovery = incident_home.estate.recover()
+    drill = incident_home.estate.recover(run_class="drill", **ELSEWHERE)
+    printed = incident_home.command("report")
     assert f"This is the report of the incident {recovery.run}." in printed
     assert f"For the newer drill: drengine report {drill.run}" in printed
 
 
-def test_report_names_the_remedy_if_the_only_incident_cannot_be_read(night):
-    night.site.write_config()
-    recovery = publish(night, night.estate.recover(incident_at=INCIDENT, target_hsm="contoso-hsm"))
-    shutil.rmtree(night.site.root / "journals" / recovery.run)
-    with night.site.open("owner", words=night.site.words):
-        printed = night.command("report", name="owner", code=3)
+def test_report_names_the_remedy_if_the_only_incident_cannot_be_read(incident_home):
+    incident_home.site.write_config()
+    recovery = publish(
+        incident_home, incident_home.estate.recover(incident_at=INCIDENT, target_hsm="contoso-hsm")
+    )
+    shutil.rmtree(incident_home.site.root / "journals" / recovery.run)
+    with incident_home.site.open("owner", words=incident_home.site.words):
+        printed = incident_home.command("report", name="owner", code=3)
     assert f"drengine journal copy {recovery.run}" in printed
     assert "no report was written" in printed

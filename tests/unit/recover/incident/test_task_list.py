@@ -8,8 +8,8 @@ import shutil
 from dataclasses import replace
 
 import pytest
-from support import kits
-from support.told_estate import INCIDENT, LOCK, RECOVERY, Estate, mark_tasks
+from support import journal_story, kits, recovery_journals
+from support.recovery_journals import INCIDENT, LOCK, RECOVERY, RecoveryJournals, mark_tasks
 
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.main import run
@@ -74,7 +74,7 @@ class Machines:
 
 
 @pytest.fixture
-def machines(tell, tmp_path, monkeypatch, capsys):
+def machines(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DRENGINE_LAB", raising=False)
     monkeypatch.setattr(TerminalPerson, "signer", lambda _, me: kits.signer(me.name))
@@ -89,16 +89,21 @@ def machines(tell, tmp_path, monkeypatch, capsys):
         with site.open(name, words=site.words) as kit:
             me = Identity(name, "p256", "", kits.public_key(name).public, kit=site.address)
             save_identity(kit.home, me)
-    without_kit, frozen = tell.make_plan, {"id": kit.id, "version": 1, "address": site.address}
+    without_kit, frozen = (
+        journal_story.make_plan,
+        {"id": kit.id, "version": 1, "address": site.address},
+    )
 
     def make_plan(*given, **named):
         plan = without_kit(*given, **named)
         return replace(plan, summary={**plan.summary, "kit": frozen})
 
-    monkeypatch.setattr(tell, "make_plan", make_plan)
+    monkeypatch.setattr(recovery_journals, "make_plan", make_plan)
     with site.home().open() as store:
-        machines = Machines(site, Estate(tell, store, "incident"), monkeypatch, capsys)
-        machines.plan_without_kit = lambda: monkeypatch.setattr(tell, "make_plan", without_kit)
+        machines = Machines(site, RecoveryJournals(store, "incident"), monkeypatch, capsys)
+        machines.plan_without_kit = lambda: monkeypatch.setattr(
+            recovery_journals, "make_plan", without_kit
+        )
         yield machines
 
 

@@ -52,9 +52,9 @@ def test_the_plan_of_a_shipped_runbook_has_each_value_once() -> None:
     ],
 )
 def test_a_wrong_meaning_is_refused(
-    problems: Problems, good: str, inputs: str, message: str
+    find_problems: Problems, valid_runbook: str, inputs: str, message: str
 ) -> None:
-    (problem,) = problems(good.replace(TARGET, f"  target: {inputs}\n"))
+    (problem,) = find_problems(valid_runbook.replace(TARGET, f"  target: {inputs}\n"))
     assert message in problem.message
 
 

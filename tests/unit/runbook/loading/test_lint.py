@@ -12,14 +12,14 @@ Load = Callable[[str], Runbook]
 
 
 @pytest.fixture
-def codes(load: Load, catalogue: Catalogue) -> Callable[[str], list[str]]:
-    return lambda text: [advice.code for advice in lint(load(text), catalogue)]
+def codes(load_yaml: Load, catalogue: Catalogue) -> Callable[[str], list[str]]:
+    return lambda text: [advice.code for advice in lint(load_yaml(text), catalogue)]
 
 
 def test_good_runbook_gets_no_advice_but_on_what_it_does_not_use(
-    load: Load, catalogue: Catalogue, good: str
+    load_yaml: Load, catalogue: Catalogue, valid_runbook: str
 ) -> None:
-    assert [str(advice) for advice in lint(load(good), catalogue)] == [
+    assert [str(advice) for advice in lint(load_yaml(valid_runbook), catalogue)] == [
         "r.yaml:12:3: nothing uses discovery 'backup' [unused-discovery]"
     ]
 
@@ -52,32 +52,42 @@ def test_good_runbook_gets_no_advice_but_on_what_it_does_not_use(
     ],
 )
 def test_what_had_better_not_be_is_advised_on(
-    codes: Callable[[str], list[str]], good: str, old: str, new: str, code: str
+    codes: Callable[[str], list[str]], valid_runbook: str, old: str, new: str, code: str
 ) -> None:
-    assert old in good
-    before = codes(good)
+    assert old in valid_runbook
+    before = codes(valid_runbook)
     assert code not in before
-    assert code in codes(good.replace(old, new, 1))
+    assert code in codes(valid_runbook.replace(old, new, 1))
 
 
-def test_a_role_of_ones_own_gets_no_advice(codes: Callable[[str], list[str]], good: str) -> None:
-    assert codes(good.replace("roles: [owner]", "roles: [network-lead]")) == codes(good)
+def test_a_role_of_ones_own_gets_no_advice(
+    codes: Callable[[str], list[str]], valid_runbook: str
+) -> None:
+    assert codes(valid_runbook.replace("roles: [owner]", "roles: [network-lead]")) == codes(
+        valid_runbook
+    )
 
 
 WHEN = "    when: '${inputs.protects}'\n"
 
 
-def test_coalesce_covers_a_skipped_step(codes: Callable[[str], list[str]], good: str) -> None:
-    skipped = good.replace("    title: Look\n", f"    title: Look\n{WHEN}")
+def test_coalesce_covers_a_skipped_step(
+    codes: Callable[[str], list[str]], valid_runbook: str
+) -> None:
+    skipped = valid_runbook.replace("    title: Look\n", f"    title: Look\n{WHEN}")
     path = "steps.look.outputs.state"
     assert "output-of-skipped" in codes(skipped)
     assert "output-of-skipped" not in codes(skipped.replace(path, f"coalesce({path}, '')"))
 
 
-def test_same_condition_covers_a_skipped_step(codes: Callable[[str], list[str]], good: str) -> None:
+def test_same_condition_covers_a_skipped_step(
+    codes: Callable[[str], list[str]], valid_runbook: str
+) -> None:
     for title in ("Look", "Create", "Bring"):
-        good = good.replace(f"    title: {title}\n", f"    title: {title}\n{WHEN}")
-    assert "output-of-skipped" not in codes(good)
+        valid_runbook = valid_runbook.replace(
+            f"    title: {title}\n", f"    title: {title}\n{WHEN}"
+        )
+    assert "output-of-skipped" not in codes(valid_runbook)
 
 
 def test_action_that_must_not_be_sent_twice_should_be_irreversible(

@@ -16,8 +16,8 @@ Find = Callable[[str], list[RunbookError]]
 Steps = Callable[[str], str]
 
 
-def test_good_runbook_becomes_values(load: Load, good: str) -> None:
-    runbook = load(good)
+def test_good_runbook_becomes_values(load_yaml: Load, valid_runbook: str) -> None:
+    runbook = load_yaml(valid_runbook)
     assert (runbook.name, runbook.title) == ("recover", "Recover")
     assert runbook.objectives.rto_ms == 4 * 3_600_000
     assert runbook.inputs["protects"].type is InputType.BOOL
@@ -33,21 +33,21 @@ def test_good_runbook_becomes_values(load: Load, good: str) -> None:
 
 
 def test_text_and_digest_are_those_of_the_file_byte_for_byte(
-    catalogue: Catalogue, good: str
+    catalogue: Catalogue, valid_runbook: str
 ) -> None:
-    windows = good.replace("\n", "\r\n").encode()
+    windows = valid_runbook.replace("\n", "\r\n").encode()
     runbook = load_runbook(windows, "r.yaml", catalogue)
     assert runbook.text.encode() == windows
     assert runbook.sha256 == sha256_hex(windows)
 
 
-def test_step_without_needs_follows_the_one_before(load: Load, good: str) -> None:
-    runbook = load(good)
+def test_step_without_needs_follows_the_one_before(load_yaml: Load, valid_runbook: str) -> None:
+    runbook = load_yaml(valid_runbook)
     assert [step.needs for step in runbook.steps] == [(), ("look",), ("approve",), ("create",)]
 
 
-def test_empty_needs_make_a_root(load: Load, with_steps: Steps) -> None:
-    runbook = load(
+def test_empty_needs_make_a_root(load_yaml: Load, with_steps: Steps) -> None:
+    runbook = load_yaml(
         with_steps(
             "  - {id: a, action: hsm.look, with: {name: x}}\n"
             "  - {id: b, action: hsm.look, with: {name: x}, needs: []}\n"
@@ -56,8 +56,8 @@ def test_empty_needs_make_a_root(load: Load, with_steps: Steps) -> None:
     assert runbook.step("b").needs == ()
 
 
-def test_all_keys_of_a_step_are_read(load: Load, with_steps: Steps) -> None:
-    runbook = load(
+def test_all_keys_of_a_step_are_read(load_yaml: Load, with_steps: Steps) -> None:
+    runbook = load_yaml(
         with_steps(
             "  - id: a\n"
             "    action: hsm.create\n"
@@ -85,9 +85,11 @@ def test_all_keys_of_a_step_are_read(load: Load, with_steps: Steps) -> None:
 
 @pytest.mark.parametrize(("text", "expected"), [("true", "${true}"), ("false", None)])
 def test_irreversible_may_be_a_plain_boolean(
-    load: Load, good: str, text: str, expected: str | None
+    load_yaml: Load, valid_runbook: str, text: str, expected: str | None
 ) -> None:
-    runbook = load(good.replace('irreversible: "${inputs.protects}"', f"irreversible: {text}"))
+    runbook = load_yaml(
+        valid_runbook.replace('irreversible: "${inputs.protects}"', f"irreversible: {text}")
+    )
     assert runbook.step("create").irreversible == expected
 
 
@@ -129,10 +131,10 @@ SHAPE = [
 
 @pytest.mark.parametrize(("old", "new", "line", "message"), SHAPE)
 def test_shape_that_is_wrong_is_named_with_its_place(
-    problems: Find, good: str, old: str, new: str, line: str, message: str
+    find_problems: Find, valid_runbook: str, old: str, new: str, line: str, message: str
 ) -> None:
-    assert old in good
-    found = problems(good.replace(old, new, 1))
+    assert old in valid_runbook
+    found = find_problems(valid_runbook.replace(old, new, 1))
     assert any(message in error.message for error in found), [e.message for e in found]
     assert all(error.line and error.column for error in found)
     assert not line or found[0].line == int(line)
@@ -252,29 +254,39 @@ NAMES = [
 
 @pytest.mark.parametrize(("old", "new", "message"), NAMES)
 def test_names_orders_and_expressions_that_do_not_hold_are_refused(
-    problems: Find, good: str, old: str, new: str, message: str
+    find_problems: Find, valid_runbook: str, old: str, new: str, message: str
 ) -> None:
-    assert old in good
-    found = problems(good.replace(old, new, 1))
+    assert old in valid_runbook
+    found = find_problems(valid_runbook.replace(old, new, 1))
     assert any(message in error.message for error in found), [e.message for e in found]
     assert all(error.line and error.column for error in found)
 
 
-def test_secret_in_a_runbook_is_refused_without_repeating_it(problems: Find, good: str) -> None:
-    found = problems(good.replace("ask: Bring", "ask: 'https://a/?sv=1&sig=SECRETSECRET'"))
+def test_secret_in_a_runbook_is_refused_without_repeating_it(
+    find_problems: Find, valid_runbook: str
+) -> None:
+    found = find_problems(
+        valid_runbook.replace("ask: Bring", "ask: 'https://a/?sv=1&sig=SECRETSECRET'")
+    )
     assert found
     assert all("SECRETSECRET" not in error.message + error.hint for error in found)
 
 
-def test_all_problems_are_told_from_top_to_bottom(problems: Find, good: str) -> None:
-    bad = good.replace("hsm.look", "hsm.lok").replace("K09", "K90").replace("restore_blob", "blob")
-    lines = [error.line for error in problems(bad)]
+def test_all_problems_are_told_from_top_to_bottom(find_problems: Find, valid_runbook: str) -> None:
+    bad = (
+        valid_runbook.replace("hsm.look", "hsm.lok")
+        .replace("K09", "K90")
+        .replace("restore_blob", "blob")
+    )
+    lines = [error.line for error in find_problems(bad)]
     assert len(lines) >= 3
     assert lines == sorted(lines)
 
 
-def test_load_raises_the_first_and_counts_the_others(catalogue: Catalogue, good: str) -> None:
-    bad = good.replace("hsm.look", "hsm.lok").replace("K09", "K90")
+def test_load_raises_the_first_and_counts_the_others(
+    catalogue: Catalogue, valid_runbook: str
+) -> None:
+    bad = valid_runbook.replace("hsm.look", "hsm.lok").replace("K09", "K90")
     count = len(check(bad, "r.yaml", catalogue))
     with pytest.raises(RunbookError, match=r"r\.yaml:16:13: unknown action") as caught:
         load_runbook(bad, "r.yaml", catalogue)
@@ -284,23 +296,25 @@ def test_load_raises_the_first_and_counts_the_others(catalogue: Catalogue, good:
 
 @pytest.mark.parametrize("path", ["../child", "/etc/child", "child.yaml", "C:child", "a/b", ""])
 def test_sub_runbook_is_named_and_never_a_path(
-    problems: Find, with_steps: Steps, path: str
+    find_problems: Find, with_steps: Steps, path: str
 ) -> None:
-    found = problems(with_steps(f"  - {{id: a, runbook: '{path}'}}\n"))
+    found = find_problems(with_steps(f"  - {{id: a, runbook: '{path}'}}\n"))
     assert any("named, not a path" in error.message for error in found)
 
 
 @pytest.mark.parametrize("name", ["steps", "inputs", "and", "in", "A", "a-b"])
 def test_loop_variable_cannot_hide_another_name(
-    problems: Find, with_steps: Steps, name: str
+    find_problems: Find, with_steps: Steps, name: str
 ) -> None:
     text = f"  - {{id: a, runbook: c, foreach: {{in: '${{plan.backup}}', as: '{name}'}}}}\n"
-    found = problems(with_steps(text))
+    found = find_problems(with_steps(text))
     assert any("cannot be a loop variable" in error.message for error in found)
 
 
-def test_loop_variable_is_seen_only_in_with_of_its_step(problems: Find, with_steps: Steps) -> None:
-    found = problems(
+def test_loop_variable_is_seen_only_in_with_of_its_step(
+    find_problems: Find, with_steps: Steps
+) -> None:
+    found = find_problems(
         with_steps(
             "  - id: a\n    runbook: c\n    foreach: {in: '${plan.backup}', as: group}\n"
             "    when: '${group.yes}'\n    with: {x: '${group.name}'}\n"
@@ -311,9 +325,9 @@ def test_loop_variable_is_seen_only_in_with_of_its_step(problems: Find, with_ste
 
 
 def test_foreach_cannot_compute_its_items_from_a_steps_output(
-    problems: Find, with_steps: Steps
+    find_problems: Find, with_steps: Steps
 ) -> None:
-    found = problems(
+    found = find_problems(
         with_steps(
             "  - {id: a, action: hsm.look, with: {name: x}}\n"
             "  - {id: b, runbook: c, foreach: {in: '${coalesce(steps.a.outputs.state, null)}'}}\n"
@@ -322,8 +336,8 @@ def test_foreach_cannot_compute_its_items_from_a_steps_output(
     assert "no step has run yet" in found[0].message
 
 
-def test_upstream_is_followed_through_other_steps(load: Load, with_steps: Steps) -> None:
-    runbook = load(
+def test_upstream_is_followed_through_other_steps(load_yaml: Load, with_steps: Steps) -> None:
+    runbook = load_yaml(
         with_steps(
             "  - {id: a, action: hsm.look, with: {name: x}}\n"
             "  - {id: b, action: hsm.look, with: {name: x}}\n"
@@ -334,8 +348,8 @@ def test_upstream_is_followed_through_other_steps(load: Load, with_steps: Steps)
     assert runbook.step("b").needs == ("a",)
 
 
-def test_step_beside_is_not_upstream(problems: Find, with_steps: Steps) -> None:
-    found = problems(
+def test_step_beside_is_not_upstream(find_problems: Find, with_steps: Steps) -> None:
+    found = find_problems(
         with_steps(
             "  - {id: a, action: hsm.look, with: {name: x}}\n"
             "  - {id: b, action: hsm.look, needs: [], with: {name: '${steps.a.outputs.state}'}}\n"
@@ -367,15 +381,15 @@ GATED = """\
     ],
 )
 def test_gate_of_an_irreversible_step_may_not_be_skipped_alone(
-    problems: Find, with_steps: Steps, gate: str, irreversible: str, step: str, is_good: bool
+    find_problems: Find, with_steps: Steps, gate: str, irreversible: str, step: str, is_good: bool
 ) -> None:
-    found = problems(with_steps(GATED.format(gate=gate, irreversible=irreversible, step=step)))
+    found = find_problems(with_steps(GATED.format(gate=gate, irreversible=irreversible, step=step)))
     assert [error for error in found if "is skipped where" in error.message] == found
     assert bool(found) is not is_good
 
 
-def test_gate_must_be_needed_directly(problems: Find, with_steps: Steps) -> None:
-    found = problems(
+def test_gate_must_be_needed_directly(find_problems: Find, with_steps: Steps) -> None:
+    found = find_problems(
         with_steps(
             "  - {id: ok, gate: {facts: [target]}}\n"
             "  - {id: between, action: hsm.look, with: {name: x}}\n"
@@ -391,8 +405,8 @@ def look(step_id: str, needs: str = "", group: str = "") -> str:
     return f"  - {{id: {step_id}, action: hsm.look, with: {{name: x}}{needs}{group}}}\n"
 
 
-def test_group_that_hangs_together_is_good(load: Load, with_steps: Steps) -> None:
-    runbook = load(
+def test_group_that_hangs_together_is_good(load_yaml: Load, with_steps: Steps) -> None:
+    runbook = load_yaml(
         with_steps(
             look("a", group="g")
             + look("b", "a", group="g")
@@ -404,13 +418,13 @@ def test_group_that_hangs_together_is_good(load: Load, with_steps: Steps) -> Non
     assert [step.id for step in runbook.steps if step.group == "g"] == ["a", "b", "c", "d"]
 
 
-def test_group_in_two_parts_is_refused(problems: Find, with_steps: Steps) -> None:
-    found = problems(with_steps(look("a") + look("b", "a", "g") + look("c", "a", "g")))
+def test_group_in_two_parts_is_refused(find_problems: Find, with_steps: Steps) -> None:
+    found = find_problems(with_steps(look("a") + look("b", "a", "g") + look("c", "a", "g")))
     assert "step 'c' is in group 'g', but no chain" in found[0].message
 
 
-def test_step_between_two_of_a_group_must_be_in_it(problems: Find, with_steps: Steps) -> None:
-    found = problems(
+def test_step_between_two_of_a_group_must_be_in_it(find_problems: Find, with_steps: Steps) -> None:
+    found = find_problems(
         with_steps(look("a", group="g") + look("b", "a") + look("c", "a, b", group="g"))
     )
     assert "step 'b' runs between 'a' and 'c' of group 'g'" in found[0].message
@@ -418,35 +432,39 @@ def test_step_between_two_of_a_group_must_be_in_it(problems: Find, with_steps: S
 
 
 def test_discoveries_may_look_at_each_other_but_not_in_a_circle(
-    load: Load, problems: Find, good: str
+    load_yaml: Load, find_problems: Find, valid_runbook: str
 ) -> None:
     more = '  a: {source: sql.groups, with: {of: "${plan.backup.x}"}}\n'
-    load(good.replace("steps:\n", f"{more}steps:\n", 1))
+    load_yaml(valid_runbook.replace("steps:\n", f"{more}steps:\n", 1))
     circle = more + '  b: {source: sql.groups, with: {of: "${plan.c}"}, when: "${plan.c == 1}"}\n'
     circle += '  c: {source: sql.groups, with: {of: "${plan.b}"}}\n'
-    found = problems(good.replace("steps:\n", f"{circle}steps:\n", 1))
+    found = find_problems(valid_runbook.replace("steps:\n", f"{circle}steps:\n", 1))
     assert "discoveries wait for each other" in found[0].message
 
 
-def test_more_steps_than_a_runbook_may_have_are_refused(problems: Find, with_steps: Steps) -> None:
-    found = problems(with_steps("".join(look(f"s{i}") for i in range(501))))
+def test_more_steps_than_a_runbook_may_have_are_refused(
+    find_problems: Find, with_steps: Steps
+) -> None:
+    found = find_problems(with_steps("".join(look(f"s{i}") for i in range(501))))
     assert "more than 500" in found[0].message
 
 
-def test_more_expressions_than_are_checked_are_refused(problems: Find, with_steps: Steps) -> None:
+def test_more_expressions_than_are_checked_are_refused(
+    find_problems: Find, with_steps: Steps
+) -> None:
     texts = ", ".join(["'${inputs.protects}'"] * 2_100)
-    found = problems(with_steps(f"  - {{id: a, runbook: c, with: {{x: [{texts}]}}}}\n"))
+    found = find_problems(with_steps(f"  - {{id: a, runbook: c, with: {{x: [{texts}]}}}}\n"))
     assert "more than 2,000 texts" in found[0].message
 
 
-def test_problems_are_capped(problems: Find, with_steps: Steps) -> None:
+def test_problems_are_capped(find_problems: Find, with_steps: Steps) -> None:
     steps = "".join(f"  - {{id: s{i}, action: nothing-{i}}}\n" for i in range(300))
-    assert len(problems(with_steps(steps))) == 100
+    assert len(find_problems(with_steps(steps))) == 100
 
 
 @pytest.mark.parametrize("text", ["[]", "5", "text", "a: 1", "steps: {}", "- a"])
-def test_other_documents_are_refused(problems: Find, text: str) -> None:
-    assert problems(text)
+def test_other_documents_are_refused(find_problems: Find, text: str) -> None:
+    assert find_problems(text)
 
 
 def test_schema_for_editors_names_every_key_as_it_is_written() -> None:
@@ -462,14 +480,14 @@ def test_schema_for_editors_names_every_key_as_it_is_written() -> None:
     assert {"in", "as"} <= schema["$defs"]["ForeachDoc"]["properties"].keys()
 
 
-def test_run_names_are_seen_by_steps(load: Load, with_steps: Steps) -> None:
+def test_run_names_are_seen_by_steps(load_yaml: Load, with_steps: Steps) -> None:
     named = "${run.id}-${run.class}"
-    runbook = load(with_steps(f"  - {{id: a, action: hsm.look, with: {{name: '{named}'}}}}\n"))
+    runbook = load_yaml(with_steps(f"  - {{id: a, action: hsm.look, with: {{name: '{named}'}}}}\n"))
     assert runbook.step("a").with_ == {"name": named}
 
 
-def test_step_without_outputs_says_so(problems: Find, with_steps: Steps) -> None:
-    found = problems(
+def test_step_without_outputs_says_so(find_problems: Find, with_steps: Steps) -> None:
+    found = find_problems(
         with_steps(
             "  - {id: a, action: hsm.delete, guards: {after: [K09]}}\n"
             "  - {id: b, action: hsm.look, with: {name: '${steps.a.outputs.x}'}}\n"
@@ -478,37 +496,41 @@ def test_step_without_outputs_says_so(problems: Find, with_steps: Steps) -> None
     assert "step 'a' has no outputs" in found[0].message
 
 
-def test_bad_condition_of_a_gate_is_told_where_it_stands(problems: Find, with_steps: Steps) -> None:
+def test_bad_condition_of_a_gate_is_told_where_it_stands(
+    find_problems: Find, with_steps: Steps
+) -> None:
     gate = ", when: '${ ( }'"
-    found = problems(with_steps(GATED.format(gate=gate, irreversible="true", step="")))
+    found = find_problems(with_steps(GATED.format(gate=gate, irreversible="true", step="")))
     assert any("found '}' where a value was expected" in error.message for error in found)
 
 
-def test_shape_problems_are_capped(problems: Find, with_steps: Steps) -> None:
+def test_shape_problems_are_capped(find_problems: Find, with_steps: Steps) -> None:
     steps = "".join(f"  - {{id: s{i}, action: {i}, titel: x}}\n" for i in range(200))
-    assert len(problems(with_steps(steps))) == 100
+    assert len(find_problems(with_steps(steps))) == 100
 
 
 def test_a_default_without_a_unit_is_a_problem_and_a_stored_runbook_still_loads(
-    problems: Find, load: Load, good: str
+    find_problems: Find, load_yaml: Load, valid_runbook: str
 ) -> None:
-    text = good.replace("inputs:\n", "inputs:\n  soak: {type: duration, default: 20}\n", 1)
-    (found,) = problems(text)
+    text = valid_runbook.replace("inputs:\n", "inputs:\n  soak: {type: duration, default: 20}\n", 1)
+    (found,) = find_problems(text)
     assert "default of input 'soak': 20 has no unit: write 20m" in found.message
-    assert load(text).inputs["soak"].default == 20
+    assert load_yaml(text).inputs["soak"].default == 20
 
 
 @pytest.mark.parametrize("word", ["true", "True", "TRUE", "yes"])
-def test_a_truth_value_is_known_in_every_common_spelling(load: Load, good: str, word: str) -> None:
-    text = good.replace("default: true,", f"default: true, optional: {word},")
+def test_a_truth_value_is_known_in_every_common_spelling(
+    load_yaml: Load, valid_runbook: str, word: str
+) -> None:
+    text = valid_runbook.replace("default: true,", f"default: true, optional: {word},")
     text = text.replace('irreversible: "${inputs.protects}"', f"irreversible: {word}")
-    runbook = load(text)
+    runbook = load_yaml(text)
     assert runbook.inputs["protects"].optional is True
     assert runbook.step("create").irreversible == "${true}"
 
 
 def test_a_broken_expression_for_parallel_is_reported_with_its_line(
-    load: Load, with_steps: Steps
+    load_yaml: Load, with_steps: Steps
 ) -> None:
     text = with_steps(
         "  - id: fan\n"
@@ -517,15 +539,15 @@ def test_a_broken_expression_for_parallel_is_reported_with_its_line(
         "    with: {name: x}\n"
     )
     with pytest.raises(RunbookError) as refused:
-        load(text)
+        load_yaml(text)
     assert "parallel" in text.splitlines()[refused.value.line - 1]
 
 
-def test_a_number_is_a_valid_expression_for_parallel(load: Load, with_steps: Steps) -> None:
+def test_a_number_is_a_valid_expression_for_parallel(load_yaml: Load, with_steps: Steps) -> None:
     text = with_steps(
         "  - id: fan\n"
         "    runbook: child\n"
         "    foreach: {in: '${plan.backup.groups}', as: group, parallel: '${4}'}\n"
         "    with: {name: x}\n"
     )
-    assert load(text).step("fan").foreach.parallel == "${4}"
+    assert load_yaml(text).step("fan").foreach.parallel == "${4}"

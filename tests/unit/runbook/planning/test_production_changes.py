@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from support.two_step_run import SPEC, WHERE, Small
+from support.two_step_run import SPEC, WHERE, TwoStepRun
 
 from drengine.runbook.loading.loader import load_runbook
 from drengine.runbook.planning.planner import make_plan
@@ -93,7 +93,7 @@ def test_the_changes_of_a_runbook_include_those_of_its_children_whatever_the_inp
     assert production_changes(parent, catalogue, lambda _: child) == ["switches things"]
 
 
-class Drill(Small):
+class Drill(TwoStepRun):
     def world(self):
         world = super().world()
         summary = {"production": {"changes": ["switches things"], "gates": ["ask"]}}

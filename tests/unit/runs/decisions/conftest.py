@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 from drengine.host.home import Home
 
@@ -17,9 +17,9 @@ def home(tmp_path: Path) -> Home:
 
 
 @pytest.fixture
-def place(home: Home) -> Iterator[Place]:
+def gated_run(home: Home) -> Iterator[GatedRun]:
     people = (Person(name, "security-officer") for name in ("ada", "bruno"))
     with home.open() as store:
-        found = Place(*people, store=store, now=home.clock().now_ms())
+        found = GatedRun(*people, store=store, now=home.clock().now_ms())
         store.put_document(found.chain.run, "approvers", found.register.to_json())
         yield found

@@ -16,17 +16,17 @@ from drengine.runs.status.view import RunView, read_run
 DANA = ActingPerson("dana")
 
 
-def test_a_pause_is_recorded_with_its_operator_and_reason(home, place):
-    pause_run(home, place.store, place.chain.run, DANA, "lunch")
-    record = place.record_signals()
+def test_a_pause_is_recorded_with_its_operator_and_reason(home, gated_run):
+    pause_run(home, gated_run.store, gated_run.chain.run, DANA, "lunch")
+    record = gated_run.record_signals()
     assert (record.type, record.actor) == (R.RUN_PAUSED, "operator:dana")
     assert record.body["reason"] == "lunch"
 
 
-def test_a_cancel_is_left_to_the_process_that_drives_the_run(home, place):
-    cancelled = cancel_run(home, place.store, place.chain.run, DANA, "false alarm")
-    assert list(place.store.peek_signals(place.chain.run)) == [cancelled.sent.signal]
-    assert not read_run(place.store, place.chain.run).root.status.is_over
+def test_a_cancel_is_left_to_the_process_that_drives_the_run(home, gated_run):
+    cancelled = cancel_run(home, gated_run.store, gated_run.chain.run, DANA, "false alarm")
+    assert list(gated_run.store.peek_signals(gated_run.chain.run)) == [cancelled.sent.signal]
+    assert not read_run(gated_run.store, gated_run.chain.run).root.status.is_over
 
 
 @pytest.mark.parametrize("has_root_changed", [False, True])
@@ -43,11 +43,11 @@ def test_a_cancel_rolls_back_for_a_child_s_clean_up_only_if_that_undoes_nothing_
     assert view.cleans_up_if_cancelled != has_root_changed
 
 
-def test_a_run_that_no_process_drives_is_cancelled_at_once_and_only_once(home, place):
-    run = place.chain.run
-    place.store.release(place.chain._lease)
-    cancelled = cancel_run(home, place.store, run, DANA, "false alarm")
+def test_a_run_that_no_process_drives_is_cancelled_at_once_and_only_once(home, gated_run):
+    run = gated_run.chain.run
+    gated_run.store.release(gated_run.chain._lease)
+    cancelled = cancel_run(home, gated_run.store, run, DANA, "false alarm")
     assert (cancelled.sent, cancelled.remaining_changes) == (None, [])
-    assert read_run(place.store, run).root.status is RunStatus.CANCELLED
+    assert read_run(gated_run.store, run).root.status is RunStatus.CANCELLED
     with pytest.raises(InputError, match="is cancelled"):
-        cancel_run(home, place.store, run, DANA, "again")
+        cancel_run(home, gated_run.store, run, DANA, "again")

@@ -15,24 +15,26 @@ from drengine.runs.decisions.submit import ActingPerson
 
 
 @pytest.fixture
-def request_file(home, place, tmp_path):
-    question = read_question(Home(place.store.home), place.store, place.chain.run, "agree")
-    export_request(home, place.store, question, tmp_path / "request.json")
+def request_file(home, gated_run, tmp_path):
+    question = read_question(
+        Home(gated_run.store.home), gated_run.store, gated_run.chain.run, "agree"
+    )
+    export_request(home, gated_run.store, question, tmp_path / "request.json")
     return tmp_path / "request.json"
 
 
-def test_a_signed_request_file_counts_once(home, place, request_file, tmp_path):
+def test_a_signed_request_file_counts_once(home, gated_run, request_file, tmp_path):
     request, out = read_request(request_file), tmp_path / "signed.json"
-    assert request.asked == place.asked()
+    assert request.asked == gated_run.asked()
     answer = GateAnswer("approve", ActingPerson("ada", "security-officer"))
-    now_ms = place.clock.now
-    sign_request(request, answer, place.people[0].signer, out, at_ms=now_ms, valid_ms=3_600_000)
-    first = submit_signed(home, place.store, *read_signed(out))
+    now_ms = gated_run.clock.now
+    sign_request(request, answer, gated_run.people[0].signer, out, at_ms=now_ms, valid_ms=3_600_000)
+    first = submit_signed(home, gated_run.store, *read_signed(out))
     assert (first.why, first.is_repeated) == ("", False)
-    assert place.record_signals().type is R.GATE_APPROVED
-    assert submit_signed(home, place.store, *read_signed(out)).is_repeated
-    place.record_signals()
-    assert place.gate.approvers == ("approver:ada",)
+    assert gated_run.record_signals().type is R.GATE_APPROVED
+    assert submit_signed(home, gated_run.store, *read_signed(out)).is_repeated
+    gated_run.record_signals()
+    assert gated_run.gate.approvers == ("approver:ada",)
 
 
 def test_a_request_file_with_another_question_is_refused(request_file):

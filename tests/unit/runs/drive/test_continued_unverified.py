@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 
 from drengine.common.errors import GuardError, KitUnavailable, UsageError
 from drengine.driver.chain import Chain
@@ -73,7 +73,7 @@ class Story:
         self.site, self.stack, self.folder, self.results = site, stack, folder, []
         self.olga = olga = self.machine("olga")
         register, now_ms = olga.kit.content.people.register, olga.home.clock().now_ms()
-        self.place = Place(store=olga.store, register=register, now=now_ms)
+        self.place = GatedRun(store=olga.store, register=register, now=now_ms)
         self.run = self.place.chain.run
         olga.store.put_document(self.run, "approvers", register.to_json())
         link_to_kit(olga.store, self.run, KitLink(olga.kit.address, olga.kit.id))

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import kits
-from support.gated_run import Person, Place
+from support.gated_run import GatedRun, Person
 from support.notices import NoticesTo
 
 from drengine.cli import output
@@ -34,7 +34,7 @@ def it(tmp_path, monkeypatch):
     site, warnings = kits.Site(tmp_path, kits.first_content()), []
     with site.open() as kit, site.home().open() as store, site.open("ada", words=site.words) as own:
         people, now = (ADA, BEN, STARTER, Person("cyd", "other")), kit.home.clock().now_ms()
-        place = Place(*people, store=store, now=now)
+        place = GatedRun(*people, store=store, now=now)
         store.put_document(run := place.chain.run, "approvers", place.register.to_json())
         kit.reporter = NoticesTo(lambda text: text[0] in "⚠✓" and warnings.append(text))
         found = SimpleNamespace(site=site, kit=kit, adas=own, place=place, run=run)
@@ -78,7 +78,7 @@ def test_a_run_that_has_ended_calls_nobody(it):
 
 def test_the_next_run_closes_the_call_of_one_that_was_cancelled_without_a_key(it):
     it.place.chain.append(R.RUN_CANCELLED, {"reason": "no"})
-    it.place = Place(ADA, store=it.place.store, break_glass=True)
+    it.place = GatedRun(ADA, store=it.place.store, break_glass=True)
     it.place.store.put_document(it.place.chain.run, "approvers", it.place.register.to_json())
     with new_relay(it).running():
         pass

@@ -10,7 +10,15 @@ from types import SimpleNamespace as Fake
 
 import pytest
 from support import kits
-from support.told_estate import ELSEWHERE, FOLLOW_UP, INCIDENT, LOCK, RECOVERY, Estate, mark_tasks
+from support.recovery_journals import (
+    ELSEWHERE,
+    FOLLOW_UP,
+    INCIDENT,
+    LOCK,
+    RECOVERY,
+    RecoveryJournals,
+    mark_tasks,
+)
 
 from drengine.actions.registry import CATALOGUE
 from drengine.cli.kit.person import TerminalPerson
@@ -40,9 +48,9 @@ from drengine.web.run_page import PageContext, build_page_parts
 
 
 @pytest.fixture
-def estate(tell, tmp_path):
+def estate(tmp_path):
     with SqliteStore(tmp_path / "home") as store:
-        yield Estate(tell, store)
+        yield RecoveryJournals(store)
 
 
 def test_only_a_run_that_proves_protection_has_facts_about_it(estate):
@@ -568,7 +576,7 @@ def test_the_protection_begins_when_the_journal_is_signed(estate, by_deputy):
 
 
 def test_the_result_that_an_operator_signs_does_not_lack_that_signature(estate, monkeypatch):
-    estate = Estate(estate.tell, estate.store, "incident")
+    estate = RecoveryJournals(estate.tell, estate.store, "incident")
     mark = {UNVERIFIED: {"name": "dora", "keyid": ""}}
     story = estate.tell.Story
     monkeypatch.setattr(story, "create", partialmethod(story.create, **mark))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from support.told_estate import LOCK, Estate
+from support.recovery_journals import LOCK, RecoveryJournals
 
 from drengine.cli.main import run
 from drengine.engine.journal.sqlite import SqliteStore
@@ -14,9 +14,9 @@ from drengine.runs.status.wait_lines import operator_commands
 
 
 @pytest.fixture
-def estate(tell, tmp_path):
+def estate(tmp_path):
     with SqliteStore(tmp_path / "home") as store:
-        yield Estate(tell, store, "incident")
+        yield RecoveryJournals(store, "incident")
 
 
 def test_with_a_kit_the_next_command_is_recover(estate):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.fake_reads import context
-from support.told_estate import FOLLOW_UP, INCIDENT, RECOVERY, Estate
+from support.recovery_journals import FOLLOW_UP, INCIDENT, RECOVERY, RecoveryJournals
 
 from drengine.actions.follow_up.manual_tasks import PEOPLE_WORK, _as_record
 from drengine.actions.registry import CATALOGUE
@@ -55,9 +55,9 @@ HSMS = {"incident_at": INCIDENT, "source_hsm": "lost", "target_hsm": "new"}
 
 
 @pytest.fixture
-def estate(tell, tmp_path):
+def estate(tmp_path):
     with SqliteStore(tmp_path / "home") as store:
-        yield Estate(tell, store)
+        yield RecoveryJournals(store)
 
 
 def recover(estate, outputs, runbook=""):
@@ -152,7 +152,7 @@ def tell_incident(estate, word):
     }
 
 
-def test_rewording_every_task_changes_no_id_state_or_command(tell, estate, tmp_path):
+def test_rewording_every_task_changes_no_id_state_or_command(estate, tmp_path):
     plain = tell_incident(estate, str)
     assert [(name, state) for name, (state, _, _) in plain.items()] == [
         ("refused", "replaced"),
@@ -168,7 +168,7 @@ def test_rewording_every_task_changes_no_id_state_or_command(tell, estate, tmp_p
     ]
     misleading = "owner of files: it has no key: this run tried and failed; : az lock create {}"
     with SqliteStore(tmp_path / "reworded") as store:
-        assert tell_incident(Estate(tell, store), misleading.format) == plain
+        assert tell_incident(RecoveryJournals(store), misleading.format) == plain
 
 
 def records_of(runbook, step, word=str):

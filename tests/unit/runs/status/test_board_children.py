@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from support.two_step_run import FAN, ONE, RUN, Small
+from support.two_step_run import CHILD_RUNBOOK, FAN_OUT_RUNBOOK, RUN, TwoStepRun
 
 from drengine.cli.screen import render
 from drengine.common.errors import AzureError
@@ -19,7 +19,7 @@ from drengine.runs.status.view import read_run
 
 def lines(*statuses: RunStatus) -> list[str]:
     """Return the lines of a step's children, of which each has one of these statuses."""
-    small = Small()
+    small = TwoStepRun()
     small.drive()
     view: Any = read_run(small.store, RUN)
     step = next(iter(view.root.steps.values()))
@@ -46,10 +46,10 @@ def test_few_children_have_a_line_each() -> None:
 
 
 def test_a_stopped_run_says_what_failed_in_its_children_and_how_many_have_not_begun() -> None:
-    each = PlanPart("one", ONE, "0", {}, deferred=("name",))
+    each = PlanPart("one", CHILD_RUNBOOK, "0", {}, deferred=("name",))
     things = [{"name": name, "id": f"/{name}"} for name in ("a", "b", "c")]
-    one_at_once = FAN.replace("parallel: 2", "parallel: 1")
-    small = Small(
+    one_at_once = FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1")
+    small = TwoStepRun(
         part=PlanPart("fan", one_at_once, "0", {}, {"things": things}, children={"each": each})
     )
     small.change.answers.append(AzureError("changing a: 409 it is stopped", status=409))
@@ -65,7 +65,7 @@ def test_a_stopped_run_says_what_failed_in_its_children_and_how_many_have_not_be
 
 def shown(**changes: Any) -> tuple[Any, Any]:
     """Return the line of a step with these changes, and that of its finished run as a child."""
-    small = Small()
+    small = TwoStepRun()
     small.drive()
     view: Any = read_run(small.store, RUN)
     step = replace(next(iter(view.root.steps.values())), **changes)

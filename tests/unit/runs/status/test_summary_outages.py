@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.two_step_run import RUN, Small
+from support.two_step_run import RUN, TwoStepRun
 
 from drengine.cli.screen import render
 from drengine.common.errors import AzureError, StoreFailed
@@ -16,7 +16,7 @@ from drengine.runs.status.view import RunView, read_run
 def view() -> RunView:
     """A run that does not reach the cloud, in the middle of its wait."""
     gone = AzureError("reading the HSM: connection refused", transient=True)
-    small = Small(unreadable=gone, dies_at=(R.STEP_FAILED, 7))
+    small = TwoStepRun(unreadable=gone, dies_at=(R.STEP_FAILED, 7))
     with pytest.raises(StoreFailed):
         small.drive()
     found = read_run(small.store, RUN)

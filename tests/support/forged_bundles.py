@@ -1,6 +1,6 @@
 """People with keys, sealed bundles, and everything that a forger can do to one.
 
-Loaded by conftest under one name. A forger may hold the sealing key: `rebuild` makes every
+A forger may hold the sealing key: `rebuild` makes every
 file anew from changed journals, exactly as drengine would.
 """
 
@@ -32,7 +32,7 @@ HOUR = 3_600_000
 NAMES = ("alice", "bob")
 
 
-class Cast:
+class Signers:
     """Played approvers with keys, the sealing key, and the folder that trusts them."""
 
     def __init__(self, folder: Path, accounts=None, roles=(), *, simulated=True) -> None:
@@ -95,7 +95,7 @@ class Cast:
 class Forger:
     """Changes a copy of a sealed bundle."""
 
-    def __init__(self, honest: Path, place: Path, cast: Cast, make=None) -> None:
+    def __init__(self, honest: Path, place: Path, cast: Signers, make=None) -> None:
         self.cast, self.make = cast, make
         self.path = place / honest.name
         shutil.copytree(honest, self.path)
@@ -258,12 +258,12 @@ class Forger:
     # what verifiers say
 
     def alone(self, *more) -> subprocess.CompletedProcess:
-        return alone(self.path, self.cast.trust, *more)
+        return verify_standalone(self.path, self.cast.trust, *more)
 
 
-def alone(*arguments: Path | str) -> subprocess.CompletedProcess:
+def verify_standalone(*arguments: Path | str) -> subprocess.CompletedProcess:
     """Run the single file that ships in bundles."""
-    script = Path(__file__).resolve().parents[3] / "templates" / "verify.py"
+    script = Path(__file__).resolve().parents[2] / "templates" / "verify.py"
     return subprocess.run(
         [sys.executable, "-I", script, *arguments],
         capture_output=True,

@@ -1,7 +1,4 @@
-"""Text that a service, a name or a step's output may hold to become more than text.
-
-Loaded by conftest under one name.
-"""
+"""Text with which a service, a name or a step's output could inject markup into a report."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A security-domain writer and restore-blob reader of the tests' own.
 
 It shares no line with `drengine.ceremony`, so that a mistake common to reader and
-writer cannot hide. Loaded by path, because test folders are no packages.
+writer cannot hide.
 """
 
 from __future__ import annotations

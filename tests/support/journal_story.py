@@ -1,7 +1,6 @@
-"""Tells stories to a journal: the records a real run makes, through the real codec and store.
+"""Write the records of a run by hand, through the real codec and store.
 
-Loaded by conftest under one name. Every record is also folded, so that a story that the
-lifecycle does not allow fails where it is told.
+Every record is also folded, so one that the lifecycle doesn't allow fails where it is written.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ from __future__ import annotations
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.tasks import TASK_KINDS, task_key
 from drengine.evidence.facts.collect import collect
+from drengine.runbook.types.runbook import RunClass
+from support import recovery_stories
+from support.journal_story import MINUTE, START_MS, Story, make_plan
 
 INCIDENT = "2026-11-22T09:30:00.000Z"
 RECOVERY = {"keys": "proof.keys", "work": "people.work"}
@@ -19,32 +22,28 @@ def mark_tasks(kinds, sentences, marked=None):
     return {TASK_KINDS: earlier | {task_key(sentence): kinds for sentence in sentences}}
 
 
-class Estate:
+class RecoveryJournals:
     """Tells a recovery and its follow-ups into one home."""
 
-    def __init__(self, tell, store, run_class="drill"):
+    def __init__(self, store, run_class="drill"):
         self.run_class = run_class
-        self.tell, self.store, self.count = tell, store, 0
+        self.store, self.count = store, 0
 
     def begin(self, actions, *, run_class="", runbook="", item=None, **inputs):
         self.count += 1
         name = runbook or f"way{self.count}"
         text = f"apiVersion: drengine/v1\nkind: Runbook\nname: {name}\ntitle: A way\nsteps:\n"
         text += "".join(f"  - {{id: {name}, action: {it}}}\n" for name, it in actions.items())
-        plan = self.tell.make_plan(
-            self.tell.RunClass(run_class or self.run_class), root=text, **inputs
-        )
-        start = self.tell.START_MS + (self.count - 1) * 60 * self.tell.MINUTE
-        return self.tell.Story(self.store, plan, start=start).create(
-            text=text, actions=actions, item=item
-        )
+        plan = make_plan(RunClass(run_class or self.run_class), root=text, **inputs)
+        start = START_MS + (self.count - 1) * 60 * MINUTE
+        return Story(self.store, plan, start=start).create(text=text, actions=actions, item=item)
 
     def recover(self, *tasks, marks=None, of_action=(), **inputs):
         """Tell a recovery whose runbook lists `tasks`, and whose own action lists `of_action`."""
         story = self.begin(RECOVERY, **(inputs or {"incident_at": INCIDENT}))
         outputs = {"work_left": tasks, **(marks or {})}
         own = {"outputs": {"work_left": of_action}} if of_action else {}
-        story.reads("keys", evidence=self.tell.KEYS, **own).reads("work", outputs=outputs)
+        story.reads("keys", evidence=recovery_stories.KEYS, **own).reads("work", outputs=outputs)
         return self.finish(story)
 
     def follow_up(

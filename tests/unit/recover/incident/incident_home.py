@@ -4,22 +4,49 @@ from __future__ import annotations
 
 import json
 import re
-from types import SimpleNamespace
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
 import pytest
 from support import kits
-from support.told_estate import Estate
+from support.journal_story import Story
+from support.recovery_journals import RecoveryJournals
 
 from drengine.cli.main import run
+from drengine.engine.journal.store import JournalStore
 from drengine.host.home import bundle_folder
+from drengine.kit.kit import Kit
 from drengine.kit.unpack import trust_folder
 from drengine.runs.reports.seal import SealOptions, seal
 
 TASK = "owners of applications: replace the old address: az graph query -q old"
 
 
+@dataclass
+class IncidentHome:
+    """Olga's state directory and kit.
+
+    Attributes:
+        command: runs drengine as a person, checks the exit code, and returns the output.
+        folder: writes the incident's report, and returns its folder.
+        sealed: seals the evidence of a run.
+        trust: the options with which `verify` accepts that evidence.
+    """
+
+    site: kits.Site
+    kit: Kit
+    store: JournalStore
+    estate: RecoveryJournals
+    command: Callable[..., Any]
+    folder: Callable[..., Path]
+    sealed: Callable[[Story], Story]
+    trust: tuple[str | Path, ...]
+
+
 @pytest.fixture
-def night(tell, tmp_path, monkeypatch, capsys):
+def incident_home(tmp_path, monkeypatch, capsys):
     """Olga's home with its runs, a kit that she has opened, and the command line of each person."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DRENGINE_LAB", raising=False)
@@ -42,11 +69,11 @@ def night(tell, tmp_path, monkeypatch, capsys):
 
     with site.open() as kit, site.home().open() as store:
         trust = ("--trust", trust_folder(kit), "--unsigned-decisions")
-        yield SimpleNamespace(
+        yield IncidentHome(
             site=site,
             kit=kit,
             store=store,
-            estate=Estate(tell, store, "incident"),
+            estate=RecoveryJournals(store, "incident"),
             command=command,
             folder=folder,
             sealed=sealed,
@@ -54,7 +81,7 @@ def night(tell, tmp_path, monkeypatch, capsys):
         )
 
 
-def shown(folder, element):
+def report_text(folder, element):
     """Return the text of an element of the report, up to the next one that has an id."""
     page = (folder / "report.html").read_text()
     part = re.split(r"<\w+ [^<>]*\bid=", page.partition(f'id="{element}"')[2])[0].partition(">")[2]

@@ -1,13 +1,9 @@
-"""The recoveries that the tests tell: a plain one, and one in which everything went wrong.
-
-Loaded by conftest after `story`, under one name.
-"""
+"""The journals of two recoveries: a plain one, and one with every fault that it can survive."""
 
 from __future__ import annotations
 
-from evidence_story import GROUPS, error, finding
-
 from drengine.engine.state.records import RecordType as R
+from support.journal_story import GROUPS, error, finding
 
 KEYS = {
     "keys": [
