@@ -99,6 +99,7 @@ nav:
       - runbooks/tde-inaccessible-triage.md
   - Develop:
       - CONTRIBUTING.md
+      - Tests: tests/README.md
       - docs/design.md
       - CHANGELOG.md
       - Report a vulnerability: SECURITY.md

@@ -11,6 +11,7 @@ _BOOSTS: Final = {
     "docs/formats.md": 0.5,
     "CHANGELOG.md": 0.2,
     "CONTRIBUTING.md": 0.3,
+    "tests/README.md": 0.3,
 }
 
 

@@ -1,4 +1,4 @@
-# What shows that nothing is done twice and nothing lost; CONTRIBUTING.md says what each means.
+# What shows that nothing is done twice and nothing lost; tests/README.md says what each means.
 .PHONY: faults faults-suite faults-pairs rehearsals kills journal-mutations journal-disk race mutants ceremony-mutations fuzz
 
 FAULTS_ARGS ?=

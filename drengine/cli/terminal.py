@@ -1,4 +1,4 @@
-"""Show the progress that the application layer reports."""
+"""Show at the terminal what other packages tell their `Reporter`."""
 
 from __future__ import annotations
 

@@ -27,8 +27,9 @@ def test_a_seeded_bug_applies_and_its_tests_exist(patch):
     )
     assert done.returncode == 0, f"{done.stderr}Make the patch anew: the code around it changed."
     heading = patch.read_text().partition("\n---")[0].splitlines()
-    listed = next(line for line in heading if line.startswith("First: ")).split()[1:]
-    for test in listed:
+    fields = dict(line.split(": ", 1) for line in heading if ": " in line)
+    assert [path for path in fields["Caught by"].split() if not (ROOT / path).exists()] == []
+    for test in fields["First"].split():
         file, _, name = test.partition("::")
         text = (ROOT / file).read_text()
         assert not name or f"def {name}(" in text, test

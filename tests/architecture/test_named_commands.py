@@ -10,7 +10,16 @@ from drengine.cli.main import COMMANDS
 
 
 @pytest.mark.parametrize(
-    "folder", ["templates", "runbooks", "docs", "README.md", "SECURITY.md", "CONTRIBUTING.md"]
+    "folder",
+    [
+        "templates",
+        "runbooks",
+        "docs",
+        "README.md",
+        "SECURITY.md",
+        "CONTRIBUTING.md",
+        "tests/README.md",
+    ],
 )
 def test_every_command_that_a_document_names_exists(folder):
     place = ROOT / folder

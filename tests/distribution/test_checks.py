@@ -24,8 +24,8 @@ def test_each_target_is_in_the_help_or_has_one_line_among_the_long_checks():
     rules = "\n".join(file.read_text(encoding="utf-8") for file in makefiles)
     targets = set(re.findall(r"(?m)^([a-z][a-z-]*):(?!=)", rules)) - INTERNAL_TARGETS
     in_help = set(re.findall(r"(?m)(?:^|')make ([a-z-]+)", output_of("make", "-s", "help")))
-    contributing = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
-    section = contributing.partition("## Long checks\n")[2].partition("\n## ")[0]
+    page = (ROOT / "tests/README.md").read_text(encoding="utf-8")
+    section = page.partition("## Long checks\n")[2].partition("\n## ")[0]
     long_checks = re.findall(r"(?m)^\| `([a-z-]+)` \|", section)
     assert sorted([*in_help, *long_checks]) == sorted(targets)
     assert len(in_help) <= 15

@@ -1,4 +1,4 @@
-"""A reporter for tests of the application layer."""
+"""A reporter that collects notices."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where recorded traffic of Azure is: beside the checkout. CONTRIBUTING.md names its sources."""
+"""Where recorded traffic of Azure is: beside the checkout. tests/README.md names its sources."""
 
 from __future__ import annotations
 

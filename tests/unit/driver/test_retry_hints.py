@@ -13,7 +13,8 @@ from drengine.common import errors
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.ids import RunId
 from drengine.driver.azure_failures import error_body, patience_field
-from drengine.engine.core.retry import OTHER_OPERATION_MS, findings_hint
+from drengine.engine.core.retry import findings_hint
+from drengine.estate.azure_error_codes import OTHER_OPERATION_MS
 from drengine.runbook.types.findings import block, ok
 
 ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "driver", "engine/core")]

@@ -34,12 +34,12 @@ from drengine.evidence.facts.collect import collect
 CASES = {}
 
 
-def case(number, words, *, verify_standalone=True, both=False):
+def case(number, words, *, alone=True, both=False):
     """Keep a case; where `both` is given, the single file must use the same words."""
 
     def keep(function):
         name = f"{number}-{function.__name__}"
-        CASES[name] = (function, words, verify_standalone, both)
+        CASES[name] = (function, words, alone, both)
         return function
 
     return keep
@@ -799,12 +799,12 @@ def test_databases_whose_child_run_is_gone_are_not_shown(store, read_journals):
     assert facts.rto.actual_ms is None
 
 
-def assert_refused(forger, words, *, verify_standalone, both=False):
+def assert_refused(forger, words, *, alone, both=False):
     report = verify_bundle(forger.path, read_trust(forger.cast.trust))
     told = "\n".join(str(problem) for problem in report.problems)
     assert re.search(words, told), told or "nothing was found"
     done = forger.alone()
-    assert done.returncode == 9 or not verify_standalone, done.stdout + done.stderr
+    assert done.returncode == 9 or not alone, done.stdout + done.stderr
     assert not both or re.search(words, done.stdout), done.stdout
 
 

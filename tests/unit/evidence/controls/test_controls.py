@@ -12,13 +12,13 @@ from drengine.evidence.controls import supports_of
 from drengine.evidence.facts.types import CeremonyFacts, ClockFacts, CustodyFacts
 
 
-def split_knowledge(collect_facts, **held):
+def split_knowledge(facts, **held):
     """Return what is said of split knowledge (PCI DSS 3.7.6) where that ceremony was held."""
     ceremony = CeremonyFacts("ab" * 32, "contribute", ("Ann", "Ben"), "Olga", (), True, ())
     custody = CustodyFacts("cd" * 32, 2, ("a", "b", "c"), (), (replace(ceremony, **held),))
-    made = tuple(replace(each, ceremony="contribute") for each in collect_facts.deliveries)
-    collect_facts = replace(collect_facts, custody=custody, deliveries=made)
-    return next(each for each in supports_of(collect_facts) if each.control.id == "3.7.6")
+    made = tuple(replace(each, ceremony="contribute") for each in facts.deliveries)
+    facts = replace(facts, custody=custody, deliveries=made)
+    return next(each for each in supports_of(facts) if each.control.id == "3.7.6")
 
 
 @pytest.fixture
@@ -43,8 +43,8 @@ def test_a_lab_supports_no_control_about_people(plain_run, collect_facts):
     assert not any(each.is_supported for each in about)
 
 
-def redundancy(collect_facts):
-    return next(each for each in supports_of(collect_facts) if each.control.id == "A.8.14")
+def redundancy(facts):
+    return next(each for each in supports_of(facts) if each.control.id == "A.8.14")
 
 
 def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
@@ -55,8 +55,8 @@ def test_copies_that_are_still_to_be_seeded_are_no_redundancy(real):
 
 
 def test_steps_that_were_skipped_count_as_driven_by_nobody(real):
-    def driven(collect_facts):
-        told = " ".join(why for each in supports_of(collect_facts) for why in each.because)
+    def driven(facts):
+        told = " ".join(why for each in supports_of(facts) for why in each.because)
         return int(told.partition(" steps driven")[0].rsplit(" ", 1)[-1])
 
     root, *others = real.runs

@@ -26,12 +26,12 @@ from drengine.runbook.types.runbook import RunClass
 MINUTE = 60_000
 
 
-def step_of(collect_facts, name, run=0):
-    return next(step for step in collect_facts.runs[run].steps if step.id == name)
+def step_of(facts, name, run=0):
+    return next(step for step in facts.runs[run].steps if step.id == name)
 
 
-def kinds(collect_facts):
-    return [(d.kind, d.step) for d in collect_facts.deviations]
+def kinds(facts):
+    return [(d.kind, d.step) for d in facts.deviations]
 
 
 def test_a_plain_recovery_is_recovered_and_has_no_deviation_but_the_skipped_step(

@@ -93,8 +93,8 @@ def test_a_run_in_a_lab_clears_nothing_that_is_overdue_unless_it_is_counted(told
 TRACKED = ("CP-4", "CA-5", "A.5.27", "10.1", "Art. 13")
 
 
-def supported(collect_facts, doc=None):
-    found = supports_of(collect_facts, follow_up_of(doc, collect_facts))
+def supported(facts, doc=None):
+    found = supports_of(facts, follow_up_of(doc, facts))
     return {each.control.id for each in found if each.is_supported}
 
 

@@ -142,8 +142,8 @@ def test_junit_counts_what_failed_and_what_was_not_asked(tales):
         assert [suite.get("name").split(" ")[0] for suite in root][1:] or name == "hostile"
 
 
-def objectives(collect_facts):
-    root = ET.fromstring(junit_of(collect_facts))  # noqa: S314 - our own text
+def objectives(facts):
+    root = ET.fromstring(junit_of(facts))  # noqa: S314 - our own text
     cases = root[0].iterfind("testcase[@classname='objectives']")
     return {case.get("name"): case[0].get("message") if len(case) else "" for case in cases}
 
@@ -175,8 +175,8 @@ def test_an_objective_without_a_target_is_skipped(tales):
     assert root_counts(replace(found, rpo=rpo))["skipped"] == "1"
 
 
-def root_counts(collect_facts):
-    return ET.fromstring(junit_of(collect_facts))[0].attrib  # noqa: S314 - our own text
+def root_counts(facts):
+    return ET.fromstring(junit_of(facts))[0].attrib  # noqa: S314 - our own text
 
 
 def test_hostile_text_stays_text_in_every_report(tales):
@@ -253,9 +253,9 @@ def printed(tools, tmp_path):
         pytest.skip(why)
     tools("pdftotext", "pdfinfo")
 
-    def read(collect_facts, render=render_executive):
+    def read(facts, render=render_executive):
         file = tmp_path / "page.pdf"
-        file.write_bytes(pdf_of(render(collect_facts), collect_facts.last.at_ms))
+        file.write_bytes(pdf_of(render(facts), facts.last.at_ms))
         return [
             subprocess.run([*tool, file, *end], capture_output=True, text=True, check=True).stdout
             for tool, end in (

@@ -19,8 +19,8 @@ from drengine.evidence.report.summary import summary_of
 from drengine.runbook.types.plan import DerivedStep
 
 
-def approved_criterion(collect_facts):
-    return next(c for c in collect_facts.criteria if c.id == "G1")
+def approved_criterion(facts):
+    return next(c for c in facts.criteria if c.id == "G1")
 
 
 def test_every_request_is_an_entry_of_its_own_with_its_own_facts(troubled_run, collect_facts):
@@ -135,13 +135,13 @@ def bob_is_root(forging, tmp_path):
     return forging.Cast(tmp_path / "trust", {"bob": ("root",)}, ("security-officer",))
 
 
-def begun_by_root(store, signers):
+def begun_by_root(store, cast):
     plan = make_plan(lab=False)  # a lab shows nothing about people
-    return Story(store, plan, initiator="operator:root", cast=signers).create()
+    return Story(store, plan, initiator="operator:root", cast=cast).create()
 
 
-def shown(collect_facts, control):
-    return next(each for each in supports_of(collect_facts) if each.control.id == control)
+def shown(facts, control):
+    return next(each for each in supports_of(facts) if each.control.id == control)
 
 
 def test_whoever_has_the_account_that_began_the_run_is_the_initiator(

@@ -1,28 +1,17 @@
-"""Fixtures of the quorum ceremony: an open session, custodians with homes of their own."""
+"""An open ceremony in a process of its own, and the commands that people run beside it."""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import signal
 import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
 
-import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from support import launcher
 
-ROOT = Path(__file__).parents[4]
 NAMES = ["Ada", "Ben", "Cleo", "Dora"]
-
-
-class KeyPair(NamedTuple):
-    private: rsa.RSAPrivateKey
-    public_der: bytes
 
 
 @dataclass
@@ -56,7 +45,7 @@ class Ceremony:
             **options,
         )
 
-    def open(self, *words, domain="sd.json", exchange_key="exchange.cer", session="session"):
+    def open(self, *words, domain="sd.json", exchange="exchange.cer", session="session"):
         # Where the tests run, swap may be active and memory not to be locked.
         words = (*words, "--accept-swap") if "incident" in words else words
         if "incident" in words and "--register" not in words:
@@ -67,7 +56,7 @@ class Ceremony:
             [
                 *launcher.command("ceremony", "open"),
                 *("--session", self.folder / session, "--sd-file", self.folder / domain),
-                *("--exchange-cert", self.folder / exchange_key, "--target", "contoso-dr"),
+                *("--exchange-cert", self.folder / exchange, "--target", "contoso-dr"),
                 *("--combiner", "Olga", "--purpose", "drill 7", *words),
             ],
             env=self.environment,
@@ -130,41 +119,3 @@ class Ceremony:
             self.running.send_signal(signal.SIGTERM)
         if self.running is not None:
             self.running.communicate(timeout=20)
-
-
-@pytest.fixture
-def ceremony(tmp_path, domain, exchange_key, key_folder):
-    """Files of a 2-of-3 domain; nothing is open yet."""
-    (tmp_path / "sd.json").write_bytes(domain.data)
-    (tmp_path / "exchange.cer").write_bytes(exchange_key.certificate_pem)
-    assert key_folder.parent == tmp_path
-    environment = {
-        "PATH": os.environ["PATH"],
-        "HOME": str(tmp_path),
-        "PYTHONPATH": str(ROOT),
-        "COLUMNS": "200",
-    }
-    made = Ceremony(tmp_path, environment)
-    yield made
-    made.end()
-
-
-@pytest.fixture
-def open_ceremony(ceremony):
-    """An open drill."""
-    return ceremony.open("--class", "drill")
-
-
-@pytest.fixture(scope="session")
-def strip_colours():
-    """A reader of error output: no colours, one line."""
-    return lambda data: re.sub(r"\x1b\[[0-9;]*m", "", data.decode())
-
-
-@pytest.fixture(scope="session")
-def one_time_key():
-    """A ceremony's key pair, the public half as DER: making one takes longer than most tests."""
-    key = rsa.generate_private_key(65537, 3072)
-    return KeyPair(
-        key, key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    )

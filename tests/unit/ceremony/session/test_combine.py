@@ -25,7 +25,7 @@ from drengine.common.errors import (
     ShareError,
 )
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 
 
 def run(folder, *names, passphrases=None, accept=False):
