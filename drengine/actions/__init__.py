@@ -23,7 +23,7 @@ What they share:
     facts/         what guards and gates read
     rules/         pure checks of facts
     shapes/        the types of facts and discoveries
-    gate_wording/  what an approver reads: `request.describe_request`
+    gate_wording/  what an approver reads: `describe_request`
 
 An action leaves a manual task by storing a `ManualTask` with `task_outputs`.
 

@@ -8,7 +8,7 @@
     storage                  the backups in Blob Storage
 
 `trace` in `hsms` says whether an HSM exists, is soft-deleted or is gone. `read_timeouts` decides
-how long a read may hang, and `tenant` searches all subscriptions.
+how long a read may hang, and `all_subscriptions` searches the whole tenant.
 
 May import `estate`, `engine`, `runbook` and `common`.
 """

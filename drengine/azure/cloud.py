@@ -10,6 +10,7 @@ from azure.core.rest import AsyncHttpResponse, HttpRequest
 from azure.mgmt.core import AsyncARMPipelineClient
 
 from drengine.azure import ports
+from drengine.azure.all_subscriptions import Tenant
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.auth import AzureSession
 from drengine.azure.consumers import ArmConsumers
@@ -22,7 +23,6 @@ from drengine.azure.resources import ArmResources, Resolver
 from drengine.azure.sql import ArmSqlInstances, LabRows
 from drengine.azure.storage import BlobStorage
 from drengine.azure.subscription import ArmSubscription
-from drengine.azure.tenant import Tenant
 from drengine.azure.vaults import KeyVaults
 from drengine.common.errors import GuardError
 from drengine.estate.session_knowledge import KnownEstate

@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
 
+from drengine.azure.all_subscriptions import Tenant
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.responses import normalize_word
@@ -26,7 +27,6 @@ from drengine.azure.sql import (
     parse_protector,
     principals_of,
 )
-from drengine.azure.tenant import Tenant
 from drengine.common.addresses import is_on_host
 from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.canonical_json import JsonObject

@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote, unquote
 
+from drengine.azure.all_subscriptions import ALL_SUBSCRIPTIONS, Tenant
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.operations import arm_operation, posted_operation
 from drengine.azure.pipeline import conflicts_as_transient
 from drengine.azure.ports import HsmData
 from drengine.azure.responses import normalize_word
-from drengine.azure.tenant import ALL_SUBSCRIPTIONS, Tenant
 from drengine.common.azure_ids import group_id, group_of, is_same_id, part_of_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized, UnknownOutcome

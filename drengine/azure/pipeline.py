@@ -49,7 +49,7 @@ from drengine.common.errors import (
     Throttled,
     UnknownOutcome,
 )
-from drengine.common.single_try import is_asking_once
+from drengine.common.no_read_retries import is_asking_once
 from drengine.estate.azure_error_codes import is_by_firewall, is_by_policy
 
 T = TypeVar("T")

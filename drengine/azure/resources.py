@@ -12,12 +12,12 @@ from azure.core import AsyncPipelineClient
 from azure.core.rest import AsyncHttpResponse, HttpRequest
 
 from drengine.azure.activity_log import read_logged_operations
+from drengine.azure.all_subscriptions import Tenant
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.blocking_calls import on_thread
 from drengine.azure.operations import arm_operation
 from drengine.azure.pipeline import Pipeline
 from drengine.azure.shared_read import SharedRead
-from drengine.azure.tenant import Tenant
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.engine.state.operations import Operation

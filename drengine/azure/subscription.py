@@ -11,11 +11,11 @@ from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlsplit
 
 from drengine.azure.activity_log import ACTIVITY, ACTIVITY_API, without_failed
+from drengine.azure.all_subscriptions import Tenant, parse_permission
 from drengine.azure.api_versions import version_hint
 from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsms import API_VERSION, hsm_body
-from drengine.azure.tenant import Tenant, parse_permission
 from drengine.common.azure_ids import group_id, is_same_id, part_of_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import Listing, read_subscriptions

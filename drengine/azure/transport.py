@@ -48,7 +48,7 @@ from drengine.common import failpoints
 from drengine.common.addresses import is_loopback
 from drengine.common.clock import ACTIVITY
 from drengine.common.errors import AzureError, GuardError, InternalError, LabMismatch, NoResponse
-from drengine.common.single_try import is_asking_once
+from drengine.common.no_read_retries import is_asking_once
 from drengine.engine.state.operations import Exchange
 
 LAB_HEADER: Final = "x-drengine-lab"

@@ -7,7 +7,7 @@
     clock, times                  the present time; UTC text
     files, system/                bounded reads and atomic writes; what differs on Windows
     keyfiles/, secret             private keys and certificates; values that are never shown
-    gather, single_try            concurrent calls; reads without retries
+    gather, no_read_retries       concurrent calls; reads without retries
     installation                  the shipped files, and the hash of the package
     failpoints                    places at which a test can stop the process
 

@@ -1,4 +1,4 @@
-"""List what drengine's exit codes and error codes mean. Azure's are in `service_codes`."""
+"""Explain drengine's exit codes and error codes. Azure's are in `estate/azure_error_codes`."""
 
 from __future__ import annotations
 

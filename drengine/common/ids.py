@@ -1,11 +1,9 @@
-"""Build and parse drengine's own ids: those of runs, steps, commands and manual tasks."""
+"""Build and parse drengine's own ids: those of runs, steps and commands."""
 
 from __future__ import annotations
 
 import re
 from typing import NewType
-
-from drengine.common.canonical_json import sha256_hex
 
 RunId = NewType("RunId", str)
 """`r-` and 12 hex digits of the plan's digest; a child adds `/<item>`."""
@@ -44,15 +42,3 @@ def run_of_file(name: str) -> RunId:
 def command_name(run: str, step: str) -> str:
     """Return the name by which a later process finds the running command of a step."""
     return f"{run} {step}"
-
-
-def task_id(name: str, *subjects: object) -> str:
-    """Return the id of a manual task. A closure applies to every task of an incident with that id.
-
-    Parameters:
-        name: what kind of work it is, such as `start-instance`. Never change a released name.
-        subjects: the values that make it a different task, such as a resource id. A task about a
-            failure names its run, so that the next failure is a new task.
-    """
-    identity = "\n".join(str(subject).lower() for subject in subjects)
-    return f"{name}-{sha256_hex(identity.encode())[:12]}"

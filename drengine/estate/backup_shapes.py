@@ -80,3 +80,11 @@ class PlannedLineage(TypedDict):
     """The predecessors of an HSM, according to the journals in the state directory."""
 
     lineage: LineageEntry
+
+
+class MissingVersion(TypedDict):
+    """A recorded key version that an HSM lacks. `created` is in seconds; null if unknown."""
+
+    name: str
+    version: str
+    created: int | None

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final, TypedDict
+from typing import Final
 
 from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, RoleAssignment, hsm_entry
 from drengine.estate.backup_folders import folder_time_ms
+from drengine.estate.backup_shapes import MissingVersion
 from drengine.estate.hsm.roles import BUILT_IN
 from drengine.estate.inventory import Inventory
 from drengine.estate.signed_estate import (
@@ -67,14 +68,6 @@ class Stage(StrEnum):
             Stage.RESTORING: "is being restored from a backup",
             Stage.RESTORED: "already has keys",
         }[self]
-
-
-class MissingVersion(TypedDict):
-    """A recorded key version that an HSM lacks. `created` is in seconds; null if unknown."""
-
-    name: str
-    version: str
-    created: int | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,7 +35,8 @@ class Inventory(TypedDict, total=False):
             inventory, the SHA-256 of a stored one from before their loss.
         missed_losses: only in the input of a follow-up run. The earlier recoveries whose loss
             happened before the inventory was taken, and that had none of their own.
-        lost: what earlier inventories recorded, and is still gone or unusable. See `losses`.
+        lost: what earlier inventories recorded, and is still gone or unusable. See
+            `differences/inventory_losses`.
             Absent if there is nothing.
 
         hsm: the HSM's resource.

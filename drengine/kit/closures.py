@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from drengine.common.errors import KitUnavailable
-from drengine.kit.format.records import CLOSURES
+from drengine.engine.state.tasks import CLOSURES
 from drengine.kit.kit import Kit
 
 

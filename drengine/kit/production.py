@@ -21,14 +21,14 @@ from drengine.engine.trust.signatures import Signer
 from drengine.estate.hsm.production import HsmSuccession, Production, SuccessionKind
 from drengine.estate.recovery.purpose import actions_of, needs_protection, only_switches
 from drengine.kit.format.chain import Chain
-from drengine.kit.format.records import KitRecord
-from drengine.kit.format.signed import untrusted
-from drengine.kit.format.succession import (
+from drengine.kit.format.hsm_succession import (
     ProductionHsm,
     changed_storage,
     production_after,
     read_succession,
 )
+from drengine.kit.format.records import KitRecord
+from drengine.kit.format.signed import untrusted
 from drengine.kit.format.version import OPERATOR, OWNER
 from drengine.kit.kit import Kit
 

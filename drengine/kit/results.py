@@ -9,8 +9,8 @@ from drengine.common.ids import RunId
 from drengine.common.text import one_line
 from drengine.estate.check_findings import Todo
 from drengine.estate.recovery.unpurged_hsm import UnpurgedHsm
+from drengine.kit.format.hsm_succession import changed_ms
 from drengine.kit.format.records import CHECKS, KitRecord
-from drengine.kit.format.succession import changed_ms
 from drengine.kit.kit import Kit
 from drengine.kit.production import read_production
 

@@ -1,7 +1,7 @@
 """Choose how to recover a lost HSM, and carry the incident through: `drengine recover`.
 
     planner/    what is lost, the recovery options, and the inputs of the chosen one
-    incident/   run the recovery and its follow-up runs: `carry_out.carry_out`; list and report them
+    incident/   run the recovery and its follow-up runs: `main_loop.carry_out`; list and report them
     whatif/     the same planner for losses that are only assumed: `forecast`
 
 May import `runs` and the packages below it.

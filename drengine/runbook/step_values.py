@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import Json
 from drengine.common.errors import InputError
-from drengine.common.ids import task_id
 from drengine.runbook.expressions.evaluate import evaluate_command, inserted_values, resolve
 from drengine.runbook.input_types import (
     MistypedInput,
@@ -22,7 +21,7 @@ from drengine.runbook.input_types import (
     wrong_type,
 )
 from drengine.runbook.types.catalogue import WORK, WORK_ACTION, ActionSpec, Parameter, ParameterType
-from drengine.runbook.types.runbook import Runbook, Step
+from drengine.runbook.types.runbook import Runbook, Step, task_id
 
 
 def step_values(

@@ -8,7 +8,7 @@ The command line, the pages and the workers all call this package.
     custodians/      the custodians' and the combiner's side of a run's ceremony
     status/          one run as values: `view.read_run`
     history/         what follows from several runs: protection and open manual tasks
-    check_history/   an HSM's findings, from its daily checks
+    past_checks/     an HSM's findings, from its daily checks
     reports/         write and seal a run's evidence
     notify/, telemetry/   tell people and monitoring about a run's records
 

@@ -1,7 +1,7 @@
-"""Outside `actions/` and `rules/`, no code decides by the name of a runbook, action or step.
+"""Outside `actions/`, no code decides by the name of a runbook, action or step.
 
 A decision by name treats a copy of a runbook, or a plugin's action, differently from the original.
-Ask the action's spec, the plan or `evidence.facts.purpose` instead.
+Ask the action's spec, the plan or `estate.recovery.purpose` instead.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ EXCEPTIONS = {
         "recover/planner/options.py": "its job is to choose one of the shipped runbooks",
         "protect/init/roles.py": "lists the runbooks that each custom role must allow",
         "runs/decisions/standing_approval.py": "the default of `approval standing --runbook`",
-        "protect/check/run.py": "the runbook of `drengine check`",
+        "protect/check/drive_runbook.py": "the runbook of `drengine check`",
         "cli/ceremony/open.py": "the default of `ceremony script --runbook`",
         "drills/situations.py": "each shipped runbook has its own drill",
         "drills/suggest_commands.py": "suggests a shipped runbook for a disaster in the lab",
         "estate/recovery/earlier_plans.py": "the frozen lists for runs of earlier releases",
-        "runs/check_history/lost_resources.py": "suggests the runbook that switches a consumer",
+        "runs/past_checks/lost_resources.py": "suggests the runbook that switches a consumer",
         "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
         "estate/recovery/earlier_tasks.py": "whose tasks in old journals are drengine's own words",
     },

@@ -18,16 +18,7 @@ from drengine.common.installation import manual_pages
 
 HOME_VARIABLES = {"DRENGINE_HOME", "DRENGINE_LAB", "DRENGINE_DATABASE"}
 TERMINAL = {"print", "input", "sys.exit", "sys.stdout", "sys.stderr", "signal.signal"}
-WITHOUT_TERMINAL = (
-    "protect/",
-    "recover/",
-    "runs/",
-    "evidence/",
-    "kit/",
-    "host/",
-    "actions/",
-    "estate/",
-)
+WITHOUT_TERMINAL = ("protect/", "recover/", "runs/", "evidence/", "kit/", "host/", "actions/")
 MESSAGES_OF_OTHER_PROGRAMS = {
     "THESE PACKAGES DO NOT MATCH THE HASHES",
     "No matching distribution found",

@@ -17,7 +17,7 @@ import click
 import pytest
 from support import launcher
 
-from drengine import engine
+from drengine import driver
 from drengine.cli import main as entry
 from drengine.common import errors
 from drengine.common.error_codes import CODES, EXIT_CODES
@@ -249,8 +249,8 @@ def test_every_error_class_and_exit_code_is_explained(command):
     assert command("explain", "DR-Z999").code == 3
 
 
-def test_every_code_that_the_engine_records_is_explained():
-    sources = [path.read_text() for path in Path(engine.__file__).parent.glob("*.py")]
+def test_every_code_that_the_driver_records_is_explained():
+    sources = [path.read_text() for path in Path(driver.__file__).parent.glob("*.py")]
     recorded = {code for text in sources for code in re.findall(r'"(DR-[A-Z]\d{3})"', text)}
     assert "DR-S005" in recorded
     assert recorded <= set(CODES)

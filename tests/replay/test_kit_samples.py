@@ -44,10 +44,10 @@ from drengine.kit.runbooks import Runbooks
 from drengine.kit.unpack import custody_proofs
 from drengine.protect.readiness.what_if import last_forecast
 from drengine.protect.recovery_plan.document import read_plan
-from drengine.runs.check_history.history import HsmHistory
 from drengine.runs.drive.kit_transfer import import_from_kit
 from drengine.runs.drive.options import KitAccess
 from drengine.runs.notify import outbox
+from drengine.runs.past_checks.history import HsmHistory
 
 SAMPLES = sorted((Path(__file__).parent / "kits").glob("*.tar.xz"))
 HSM, LATER_MS = "contoso--hsm", 4 * 10**12

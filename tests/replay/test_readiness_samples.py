@@ -19,7 +19,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import KitOptions
-from drengine.runs.check_history.history import HsmHistory
+from drengine.runs.past_checks.history import HsmHistory
 
 SAMPLE = Path(__file__).parent / "readiness/2026-12-29.tar.xz"
 HSM, GAP_ID, NEXT_DAY_MS = "contoso-hsm", "gap-8054a1d7fa", 1_795_600_000_000

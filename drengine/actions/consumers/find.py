@@ -33,7 +33,6 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import Consumer, HsmResource
@@ -52,6 +51,7 @@ from drengine.estate.recovery.follow_up import CONSUMERS
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok
 from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.runbook import task_id
 
 
 async def discover_consumers(ctx: StepContext) -> PlannedConsumers:

@@ -40,7 +40,6 @@ from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
@@ -61,6 +60,7 @@ from drengine.estate.recovery.follow_up import CONSUMERS, PROTECTORS
 from drengine.estate.recovery.outcome import LOSSES, NAMED, UNPLANNED, WRITTEN_OFF_DATABASES, Loss
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import Finding, block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _RULE: Final = "users"
 _UNLINKED_ADVICE: Final = (

@@ -18,7 +18,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.canonical_json import Json
-from drengine.common.ids import task_id
 from drengine.common.shell import and_then, command
 from drengine.engine.state.run import StepStatus
 from drengine.engine.state.tasks import ManualTask
@@ -47,6 +46,7 @@ from drengine.estate.consumers.kinds import (
 )
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
 from drengine.estate.recovery.follow_up import CONSUMERS
+from drengine.runbook.types.runbook import task_id
 
 _LAST_RESORT: Final = (
     "restore the keys into an HSM with the old name (mhsm-failback), or contact Microsoft support"

@@ -39,7 +39,6 @@ from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
@@ -64,6 +63,7 @@ from drengine.runbook.types.catalogue import (
     RequestKind,
 )
 from drengine.runbook.types.findings import BRIEF, block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _BUSY_STATES: Final = ("creating", "updating")
 

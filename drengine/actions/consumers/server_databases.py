@@ -9,7 +9,6 @@ from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.out_of_service import recorded_databases, why_out_of_service
 from drengine.common.azure_ids import group_of, is_same_id
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.engine.state.tasks import SERVER_SETTINGS, ManualTask
 from drengine.estate.azure_resources import Consumer, Database
@@ -21,6 +20,7 @@ from drengine.estate.consumers.database_status import (
 )
 from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.estate.inventory import Inventory
+from drengine.runbook.types.runbook import task_id
 
 
 def list_not_online(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from drengine.actions.action import StepContext
 from drengine.actions.rules.key_access import causes_of
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.consumers.key_users import key_and_version
@@ -18,6 +17,7 @@ from drengine.estate.consumers.named_servers import (
 from drengine.estate.consumers.sql_servers import PRIMARY, SECONDARY
 from drengine.estate.document_shapes import SqlServerInstance
 from drengine.runbook.types.catalogue import READ_ACCESS
+from drengine.runbook.types.runbook import task_id
 
 
 def find_former_host(ctx: StepContext, searched_host: str) -> str:

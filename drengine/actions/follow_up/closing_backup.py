@@ -34,7 +34,6 @@ from drengine.actions.shapes.network import NO_NETWORK
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, DrError, GuardError, JournalError, UnknownOutcome
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.engine.state.operations import Operation, OperationState, OperationStatus
@@ -55,6 +54,7 @@ from drengine.estate.hsm.lineage import LINEAGE, Lineage
 from drengine.estate.inventory import EndpointEntry, HsmEntry, Inventory
 from drengine.runbook.types.catalogue import Needs, Parameter
 from drengine.runbook.types.findings import all_hold, warn
+from drengine.runbook.types.runbook import task_id
 
 _BACKUP_MS: Final = 15 * 60_000
 """How long a recovery waits for its backup. Recorded backups took seconds."""

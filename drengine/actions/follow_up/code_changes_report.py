@@ -44,7 +44,6 @@ from drengine.ceremony.documents.terraform import ManagedResource, hcl, managed_
 from drengine.common.errors import AzureError, GuardError, InputFileError
 from drengine.common.files import read_file
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import FailoverGroup, HsmResource, Protector
@@ -54,6 +53,7 @@ from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.estate.inventory import Inventory
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import BRIEF, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 T = TypeVar("T")
 

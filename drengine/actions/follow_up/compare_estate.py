@@ -49,7 +49,6 @@ from drengine.actions.sql.compare_settings import PROTECTOR_PATH
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import StepStatus
@@ -73,7 +72,7 @@ from drengine.runbook.suggest import did_you_mean
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok, warn
 from drengine.runbook.types.known_inputs import KnownValues, as_names
-from drengine.runbook.types.runbook import FileInput
+from drengine.runbook.types.runbook import FileInput, task_id
 
 _RULE: Final = "protected"
 _ADMINISTRATOR: Final = "HSM administrator"

@@ -20,7 +20,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError, Waiting
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command, name_subscriptions, prefix_commands, split_commands
 from drengine.common.text import format_first
 from drengine.common.traits import Trait
@@ -32,6 +31,7 @@ from drengine.estate.recovery.follow_up import CONSUMERS
 from drengine.estate.recovery.missing_resources import Change, Next, join_commands
 from drengine.runbook.types.catalogue import WORK, WORK_ACTION, ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok
+from drengine.runbook.types.runbook import task_id
 
 TaskCheck = Callable[[StepContext, HsmResource], Awaitable[bool]]
 """Returns whether a manual task has been done on the target HSM."""

@@ -29,7 +29,6 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time
@@ -41,6 +40,7 @@ from drengine.estate.hsm.standby import standby_of
 from drengine.estate.recovery.follow_up import protect_command
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _AT_ONCE: Final = 8
 """How many keys have their versions listed at once. It is low because the HSM is in production."""

@@ -37,7 +37,6 @@ from drengine.azure.ports import HsmData
 from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE
@@ -53,6 +52,7 @@ from drengine.estate.inventory import InstanceEntry, Inventory, KeyEntry
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.runbook.types.findings import Finding, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.runbook import task_id
 
 _AT_ONCE: Final = 16
 

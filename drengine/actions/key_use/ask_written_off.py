@@ -14,7 +14,7 @@ from drengine.common.addresses import NamedHsm, hsm_name
 from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.single_try import asking_once
+from drengine.common.no_read_retries import asking_once
 from drengine.estate.recovery.written_off import is_instance
 
 ASK_SECONDS: Final = 10.0

@@ -19,7 +19,6 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.errors import AzureError, NoResponse
 from drengine.common.gather import each, gather, read_subscriptions
-from drengine.common.ids import task_id
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import Consumer, Instance, RoleAssignment
 from drengine.estate.consumers.key_users import (
@@ -42,6 +41,7 @@ from drengine.estate.inventory import (
 )
 from drengine.estate.stopped_consumers import STARTING, likely_protector
 from drengine.runbook.types.plan import CloudIdentity
+from drengine.runbook.types.runbook import task_id
 
 _THROTTLED: Final = 429
 MANY_INSTANCES: Final = 250

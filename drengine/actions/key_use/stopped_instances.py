@@ -9,13 +9,13 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import Remedy
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, change_command
 from drengine.estate.stopped_consumers import start_command
+from drengine.runbook.types.runbook import task_id
 
 
 def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:

@@ -52,7 +52,6 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import AT_ONCE, each, send_each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation, OperationState, OperationStatus
@@ -68,6 +67,7 @@ from drengine.runbook.types.catalogue import (
     RequestKind,
 )
 from drengine.runbook.types.findings import Findings, block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _LOG_DELAY_MS: Final = 20 * 60_000
 """Entries usually reach the activity log within this time. Source: "Log data ingestion time"."""

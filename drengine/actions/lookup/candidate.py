@@ -12,9 +12,9 @@ from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.gather import each
 from drengine.engine.state.operations import OperationState
 from drengine.estate.azure_resources import HsmResource, RoleAssignment
+from drengine.estate.backup_shapes import MissingVersion
 from drengine.estate.candidate_hsm import (
     Candidate,
-    MissingVersion,
     Stage,
     administrators_among,
     list_missing_versions,

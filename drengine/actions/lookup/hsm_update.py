@@ -16,11 +16,11 @@ from drengine.actions.action import Action, StepContext, Verified
 from drengine.actions.lookup.target import target_hsm
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
-from drengine.common.ids import task_id
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.recovery.read_tasks import tasks_in
 from drengine.runbook.types.findings import warn
+from drengine.runbook.types.runbook import task_id
 
 FIREWALL: Final = "firewall"
 PUBLIC_ACCESS: Final = "public network access"

@@ -44,7 +44,6 @@ from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command, group_option
 from drengine.common.text import format_names
 from drengine.engine.state.operations import Operation
@@ -58,6 +57,7 @@ from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.runbook.types.findings import Finding, Severity, block, ok, warn
 from drengine.runbook.types.known_inputs import KnownValues
+from drengine.runbook.types.runbook import task_id
 
 _AT_ONCE: Final = 4
 _AGAIN_MS: Final = 30_000

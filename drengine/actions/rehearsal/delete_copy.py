@@ -50,7 +50,6 @@ from drengine.common.addresses import hsm_name
 from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, NotAuthorized, Waiting
-from drengine.common.ids import task_id
 from drengine.common.shell import command, subscription_option
 from drengine.common.times import SAME_TIME_MS, instant_ms, is_same_time
 from drengine.engine.state.operations import Operation, OperationState, OperationStatus
@@ -62,6 +61,7 @@ from drengine.estate.backup_folders import folder_prefix, folder_time_ms, is_fol
 from drengine.runbook.types.catalogue import ActionSpec, Irreversible, Needs, Permissions, Repeat
 from drengine.runbook.types.findings import block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.runbook import task_id
 
 DELETE_ACTION: Final = "hsm.delete_copy"
 TRIAL_ACTION: Final = "practice.try_update"

@@ -47,7 +47,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.azure_ids import group_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, InputError, UnknownOutcome
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.engine.state.tasks import ManualTask
@@ -60,6 +59,7 @@ from drengine.estate.azure_resources import (
 from drengine.estate.hsm.roles import CRYPTO_USER
 from drengine.runbook.types.catalogue import Needs, Parameter, Permissions
 from drengine.runbook.types.findings import Findings, block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _KEYS: Final = {"practice-rsa": "RSA-HSM", "practice-ec": "EC-HSM", "practice-aes": "oct-HSM"}
 """The keys of a practice HSM: one of each type."""

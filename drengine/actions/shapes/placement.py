@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from drengine.actions.shapes.groups import PlannedFailover
-from drengine.estate.candidate_hsm import MissingVersion
+from drengine.estate.backup_shapes import MissingVersion
 
 
 class LeftOutIdentity(TypedDict):

@@ -52,7 +52,6 @@ from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, Waiting
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, instant_ms, utc_text
@@ -70,6 +69,7 @@ from drengine.estate.recovery.outcome import LOSSES, Loss
 from drengine.runbook.types.catalogue import ActionSpec, Permissions, Repeat
 from drengine.runbook.types.findings import Finding, block, ok, warn
 from drengine.runbook.types.known_inputs import given_object
+from drengine.runbook.types.runbook import task_id
 
 _LOST_WHEN_LATE: Final = ManualTask(
     task_id("late-heal"),

@@ -28,12 +28,12 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.engine.state.operations import Operation
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.azure_resources import InstanceKey
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.azure_ids import is_same_id, part_of_id
 from drengine.common.errors import AzureError, GuardError, NotAuthorized
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command, new_version_command
 from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
@@ -59,6 +58,7 @@ from drengine.estate.recovery.missing_resources import Change, Next, join_comman
 from drengine.estate.recovery.outcome import LOSSES, Loss
 from drengine.runbook.types.catalogue import READ_ACCESS, ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import BRIEF, Finding, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 _AT_ONCE: Final = 16
 _LOSS_NAMES: Final = {

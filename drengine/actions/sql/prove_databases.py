@@ -36,7 +36,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
@@ -68,7 +67,7 @@ from drengine.estate.recovery.outcome import (
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import BRIEF, Finding, Findings, Severity, block, ok, warn
 from drengine.runbook.types.known_inputs import as_names
-from drengine.runbook.types.runbook import RunClass
+from drengine.runbook.types.runbook import RunClass, task_id
 
 _AT_ONCE: Final = 16
 

@@ -25,7 +25,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.ids import task_id
 from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.common.times import instant_ms
@@ -49,6 +48,7 @@ from drengine.estate.session_knowledge import RecordedHsm
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok
 from drengine.runbook.types.known_inputs import KnownValues
+from drengine.runbook.types.runbook import task_id
 
 _TEAM: Final = "HSM administrator"
 

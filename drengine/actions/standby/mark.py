@@ -35,7 +35,6 @@ from drengine.actions.task_outputs import task_outputs
 from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError, InputError
-from drengine.common.ids import task_id
 from drengine.common.shell import command, subscription_option
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.engine.state.operations import Operation
@@ -47,6 +46,7 @@ from drengine.estate.hsm.lineage import PREDECESSOR_TAG, lineage_of, predecessor
 from drengine.estate.hsm.standby import STATE_TAG, Standby, StandbyState, standby_of, standbys_for
 from drengine.runbook.types.catalogue import Needs, Parameter
 from drengine.runbook.types.findings import block, ok, warn
+from drengine.runbook.types.runbook import task_id
 
 
 async def discover_standby(ctx: StepContext) -> PlannedStandby:

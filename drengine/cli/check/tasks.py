@@ -21,10 +21,10 @@ from drengine.kit.open import KitUse, open_kit
 from drengine.kit.options import KitOptions
 from drengine.kit.production import production_hsm_name
 from drengine.protect.check.daily import check_estate
-from drengine.protect.check.run import CheckJob
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.recover.incident.index import find_lost_runs
-from drengine.runs.check_history.history import accept
 from drengine.runs.history.planned_steps import runbook_in
+from drengine.runs.past_checks.history import accept
 
 if TYPE_CHECKING:
     from drengine.driver.environment import Listener

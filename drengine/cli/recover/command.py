@@ -144,7 +144,7 @@ def recover_command(
     from drengine.cli.recover.import_copy import offer_import  # noqa: PLC0415
     from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
     from drengine.protect.readiness.what_if import last_readiness, with_findings  # noqa: PLC0415
-    from drengine.recover.incident.carry_out import carry_out  # noqa: PLC0415
+    from drengine.recover.incident.main_loop import carry_out  # noqa: PLC0415
     from drengine.recover.incident.session import RecoverySession  # noqa: PLC0415
     from drengine.recover.planner.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
     from drengine.recover.planner.plan_request import with_runbook_file  # noqa: PLC0415

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from drengine.common.errors import StepFailed, UnknownOutcome
-from drengine.common.ids import task_id
 from drengine.common.text import one_line
 from drengine.engine.core.commands import Append
 from drengine.engine.core.retry import next_attempt_ms
@@ -17,7 +16,7 @@ from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import Effect, RunState, StepState, StepStatus
 from drengine.engine.state.tasks import ManualTask, assumed_hsm, store_tasks
 from drengine.runbook.types.catalogue import COMMANDS, READ_COMMAND
-from drengine.runbook.types.runbook import Runbook, Step
+from drengine.runbook.types.runbook import Runbook, Step, task_id
 
 _MIN_TIME_AFTER_RESUME_MS: Final = 10_000
 """The least time that a resumed step gets, so that its check can still show that it is done."""

@@ -17,6 +17,11 @@ from drengine.engine.state.run import WORK_LEFT
 MANUAL_TASKS: Final = "manual_tasks"
 """The output that has the records of a step's manual tasks."""
 
+
+CLOSURES: Final = "closures"
+"""The kit's folder of the signed changes that close or reopen tasks."""
+
+
 TASK_KINDS: Final = "task_kinds"
 """The output from which earlier releases read kinds: `task_key` -> kinds, separated by spaces."""
 

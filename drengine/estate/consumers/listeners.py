@@ -10,9 +10,9 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final
 
-from drengine.common.ids import task_id
 from drengine.engine.state.run import LOST_LISTENERS, StepState
 from drengine.engine.state.tasks import LISTENER, ManualTask
+from drengine.runbook.types.runbook import task_id
 
 DELETED_LISTENERS: Final = "deleted_listeners"
 """The output of a step that has deleted a group in order to create it again.

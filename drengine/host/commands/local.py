@@ -2,7 +2,7 @@
 
 Each command runs in its own process group and an empty folder. It gets none of drengine's
 variables and no terminal. In a lab it gets the lab's addresses and credentials, and the empty
-folder as its home. Its parent is a `command_supervisor`, so it doesn't depend on this process.
+folder as its home. Its parent is a `supervisor`, so it doesn't depend on this process.
 
 A command runs as long as its lock file is locked. Unlike a process id, a lock can't be mistaken
 for another process, and doesn't outlast a reboot.

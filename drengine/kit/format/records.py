@@ -24,10 +24,6 @@ from drengine.kit.format.version import OPERATOR, People, has_end, signing_keys
 JOB: Final = "the daily job"
 """The signer of a record that no person signed. No person's name can contain a space."""
 
-
-CLOSURES: Final = "closures"
-"""The kit's folder of signed changes."""
-
 CHECKS: Final = "checks"
 """The kit's folder of check results."""
 

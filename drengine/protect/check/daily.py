@@ -28,7 +28,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.closures import queue_missing_closures
 from drengine.kit.config_file import ConfigFile, load_config
 from drengine.kit.format.config import without_secrets
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.identity import job_signer
 from drengine.kit.inventories import put_inventory
 from drengine.kit.kit import Kit
@@ -41,11 +41,11 @@ from drengine.kit.storage import is_container
 from drengine.kit.unpack import absolute_reference
 from drengine.kit.unsigned_recoveries import open_recovery_times
 from drengine.protect.check import findings
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.protect.check.former_hsms import find_serving_former_hsms
 from drengine.protect.check.hsms_with_own_keys import HsmWithOwnKeys, find_hsms_with_own_keys
 from drengine.protect.check.needed_hsms import find_needed_hsms
 from drengine.protect.check.replacements import with_replacements
-from drengine.protect.check.run import CheckJob
 from drengine.protect.check.unknown_hsms import unknown_hsm_findings
 from drengine.protect.readiness.what_if import (
     daily_forecast,
@@ -65,9 +65,9 @@ from drengine.recover.incident.summary import (
     summarize_incidents,
 )
 from drengine.runbook.types.findings import Severity
-from drengine.runs.check_history.history import HsmHistory
 from drengine.runs.drive.taken_over import notice_take_overs
 from drengine.runs.notify.heartbeat import send_heartbeat
+from drengine.runs.past_checks.history import HsmHistory
 
 
 def check_estate(

@@ -22,8 +22,8 @@ from drengine.kit.production import production_hsm_name
 from drengine.kit.unsigned_recoveries import unsigned_incidents
 from drengine.protect.schedule.notify import queue_overdue
 from drengine.recover.incident.index import KitCopies, read_copies
-from drengine.runs.check_history.history import CHECK_EVERY_MS, HsmHistory
 from drengine.runs.notify.outbox import send_due
+from drengine.runs.past_checks.history import CHECK_EVERY_MS, HsmHistory
 
 _THERE_IS_AN_INCIDENT: Final = "there is an incident, or what has changed on other machines"
 

@@ -34,7 +34,7 @@ from drengine.host.runbooks.library import shipped_runbook_names
 from drengine.host.sign_in import SignIn
 from drengine.kit.format.chain import SIGN_IT, find_by_words, why_words_outdated
 from drengine.kit.format.config import names_secret
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.kit import Kit
 from drengine.kit.local_copy import version_name
 from drengine.kit.lock import REWRITE_LOCK
@@ -44,11 +44,11 @@ from drengine.kit.runbooks import RunbookInUse, Runbooks
 from drengine.kit.storage import REHYDRATE, describe_archived
 from drengine.kit.survival import why_lost_with_hsm
 from drengine.kit.unpack import custody_proofs, has_unsigned_changes
-from drengine.protect.check.run import CheckJob
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.runbook.types.catalogue import COMMANDS
 from drengine.runbook.types.findings import Finding, warn
-from drengine.runs.check_history.history import YEAR_MS, HsmHistory
 from drengine.runs.history.task_checklist import Task
+from drengine.runs.past_checks.history import YEAR_MS, HsmHistory
 
 _JOIN: Final = "drengine join --custodian-key FILE --sd-file FILE"
 _CUSTODIANS: Final = "custodians"

@@ -14,7 +14,7 @@ from drengine.estate.hsm.lineage import lineage_of
 from drengine.estate.inventory import Inventory
 from drengine.host.connect import signed_in
 from drengine.host.sign_in import SignIn
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
 from drengine.kit.production import read_production, storage_after

@@ -23,11 +23,11 @@ from drengine.estate.hsm.standby import StandbyState, standby_of
 from drengine.estate.inventory import Inventory, KeyEntry
 from drengine.host.connect import signed_in
 from drengine.host.sign_in import SignIn
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
 from drengine.kit.production import read_production, storage_after
-from drengine.runs.check_history.history import OWN_KEYS_RULE
+from drengine.runs.past_checks.history import OWN_KEYS_RULE
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,11 +19,11 @@ from drengine.estate.hsm.lineage import Lineage, Since, Succession, lineage_of
 from drengine.estate.hsm.standby import standby_of
 from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.host.connect import signed_in
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.inventories import newest_inventory
 from drengine.kit.kit import Kit
-from drengine.protect.check.run import CheckJob
-from drengine.runs.check_history.history import HsmHistory
+from drengine.protect.check.drive_runbook import CheckJob
+from drengine.runs.past_checks.history import HsmHistory
 
 
 def with_replacements(

@@ -73,7 +73,7 @@ from drengine.protect.init.questions import Interview, check_options, name_quest
 from drengine.protect.init.request import InitOutcome, Setup
 from drengine.protect.init.roles import PermissionCheck
 from drengine.runbook.suggest import did_you_mean, quote_text
-from drengine.runs.check_history.history import HsmHistory
+from drengine.runs.past_checks.history import HsmHistory
 
 _ROLES_FOLDER: Final = "drengine-roles"
 

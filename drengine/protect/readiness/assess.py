@@ -56,14 +56,6 @@ from drengine.kit.production import production_hsm_name, successions
 from drengine.kit.results import RunOutcome
 from drengine.kit.retirements import Retirement, find_retirement
 from drengine.runbook.types.runbook import RunClass
-from drengine.runs.check_history.history import (
-    CHECK_EVERY_MS,
-    YEAR_MS,
-    HsmHistory,
-    choose_findings,
-    sign_acceptances,
-)
-from drengine.runs.check_history.lost_resources import ResourceTracker
 from drengine.runs.history.record_in_kit import summarize_run
 from drengine.runs.history.recoveries import (
     KnownRun,
@@ -73,6 +65,14 @@ from drengine.runs.history.recoveries import (
     list_runs,
     successor_of,
 )
+from drengine.runs.past_checks.history import (
+    CHECK_EVERY_MS,
+    YEAR_MS,
+    HsmHistory,
+    choose_findings,
+    sign_acceptances,
+)
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 _ONLY_KNOWN_KITS: Final = KitOptions(has_file=False)
 _POSSIBLE_CHANGES: Final = "there are later checks, acceptances or incidents on other machines"

@@ -37,7 +37,7 @@ from drengine.protect.readiness.assess import ReadinessRequest, assess_readiness
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.recover.planner.options import FAIL_OVER, KEEPING_HSM, REBUILD
 from drengine.recover.whatif.forecast import forecast
-from drengine.runs.check_history.history import RECOVERY_OPTION_RULE
+from drengine.runs.past_checks.history import RECOVERY_OPTION_RULE
 
 _FOLDER: Final = "forecasts"
 _DETAILS: Final = "Details: drengine recover --what-if"

@@ -39,7 +39,7 @@ from drengine.protect.recovery_plan.approval import (
     require_owner,
 )
 from drengine.recover.planner.options import FAIL_OVER, PROTECT, REBUILD, TAKE_OVER, UNDELETE
-from drengine.runs.check_history.history import CHECK_EVERY_MS, YEAR_MS, HsmHistory
+from drengine.runs.past_checks.history import CHECK_EVERY_MS, YEAR_MS, HsmHistory
 from drengine.runs.plans.from_kit import config_for, objectives_for
 from drengine.runs.status.card import Card
 from drengine.runs.status.command_prefix import add_prefix

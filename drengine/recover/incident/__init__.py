@@ -1,9 +1,9 @@
 """Carry a recovery through its runs, and list, report and seal incidents.
 
-`carry_out` is the loop of `drengine recover`. It works on a `session`, asks an `operator`, and does
+`main_loop` carries out `drengine recover`. It works on a `session`, asks an `operator`, and does
 what `next_action` decides:
 
-    drive_runs    start, drive or cancel a run
+    one_run       start, drive or cancel a run
     resume        continue an open run
     follow_up     protect the estate again
     new_outage    notice that the recovered HSM has failed, too

@@ -10,8 +10,8 @@ from drengine.common.ids import RunId
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, accepted_ids
 from drengine.kit.open_work import OpenWork
 from drengine.kit.runbooks import Runbooks
-from drengine.recover.incident.drive_runs import cancel_and_warn, start_plan
 from drengine.recover.incident.next_action import NextAction, pending_late_switches
+from drengine.recover.incident.one_run import cancel_and_warn, start_plan
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.options import PROTECT, REPOINT
 from drengine.recover.planner.plan_request import choose_runbook

@@ -26,7 +26,7 @@ from drengine.estate.recovery.outcome import KeyCount, Verdict
 from drengine.evidence.report.outcome import DatabaseCount, count_databases
 from drengine.host.home import Home
 from drengine.kit.closures import copy_closures
-from drengine.kit.format.succession import signed_hsms
+from drengine.kit.format.hsm_succession import signed_hsms
 from drengine.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import ACCEPT, IMPORT, OpenWork, lost_journal_id, open_switches

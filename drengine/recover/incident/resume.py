@@ -9,9 +9,9 @@ from drengine.common.text import format_names
 from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
 from drengine.estate.consumers.missing_keys import find_missing_key
 from drengine.recover.incident.changed_inputs import describe_changed_input
-from drengine.recover.incident.drive_runs import cancel_and_warn, drive_run, finish_abandoned_run
 from drengine.recover.incident.follow_up import ids_not_left_out, plan_follow_up
 from drengine.recover.incident.next_action import NextAction
+from drengine.recover.incident.one_run import cancel_and_warn, drive_run, finish_abandoned_run
 from drengine.recover.incident.session import RecoverySession
 from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
 from drengine.runs.plans.make_plan import load_runbook

@@ -1,6 +1,6 @@
 """Hold what one call of `recover` knows, and exchange its runs with the kit.
 
-`carry_out` has the loop that works on a session.
+`main_loop` works on a session.
 """
 
 from __future__ import annotations

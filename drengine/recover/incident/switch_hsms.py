@@ -38,9 +38,9 @@ from drengine.recover.incident.choose_one_hsm import (
     switches_nothing,
     with_approvers_of,
 )
-from drengine.recover.incident.drive_runs import cancel_and_warn, finish_abandoned_run
 from drengine.recover.incident.left_behind import read_warnings, record_differences
 from drengine.recover.incident.next_action import newest_attempt
+from drengine.recover.incident.one_run import cancel_and_warn, finish_abandoned_run
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.directions import Direction
 from drengine.recover.planner.reader import AzureReader

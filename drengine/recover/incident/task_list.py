@@ -12,12 +12,13 @@ from drengine.common.errors import DrError
 from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, utc_text
+from drengine.engine.state.tasks import CLOSURES
 from drengine.evidence.corrective_actions_store import change_task
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
 from drengine.kit.closures import queue_missing_closures
-from drengine.kit.format.records import CLOSURES, record_name
+from drengine.kit.format.records import record_name
 from drengine.kit.kit import Kit
 from drengine.kit.open import read_kit
 from drengine.kit.run_link import KitLink, kit_link

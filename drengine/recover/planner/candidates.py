@@ -15,9 +15,9 @@ from drengine.common.errors import InputError
 from drengine.common.gather import each
 from drengine.common.times import MINUTE_MS, SAME_TIME_MS, instant_ms
 from drengine.estate.azure_resources import HsmResource, find_named
+from drengine.estate.backup_shapes import MissingVersion
 from drengine.estate.candidate_hsm import (
     Candidate,
-    MissingVersion,
     Stage,
     TrustedState,
     describe_missing_versions,

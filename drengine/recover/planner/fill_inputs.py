@@ -1,6 +1,7 @@
 """Fill in the inputs of the plan that recovers an HSM.
 
-The user's inputs come first, then earlier runs, files and Azure. `resolve` asks for the rest.
+The user's inputs come first, then earlier runs, files and Azure. `resolve_inputs` asks for the
+rest.
 """
 
 from __future__ import annotations

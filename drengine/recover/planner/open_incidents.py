@@ -43,7 +43,6 @@ from drengine.recover.planner.unknown_hsms import (
     read_details,
 )
 from drengine.runbook.types.runbook import RunClass
-from drengine.runs.check_history.history import HsmHistory
 from drengine.runs.history.protection import protection_of
 from drengine.runs.history.recoveries import (
     KnownRun,
@@ -51,6 +50,7 @@ from drengine.runs.history.recoveries import (
     finished_recoveries,
     later_production,
 )
+from drengine.runs.past_checks.history import HsmHistory
 
 
 def list_unfinished_rebuilds(home: Home, azure: AzureState) -> dict[str, str]:

@@ -16,13 +16,8 @@ from drengine.azure.ports import Cloud
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names, one_line
 from drengine.estate.azure_resources import HsmResource, find_named
-from drengine.estate.candidate_hsm import (
-    Candidate,
-    MissingVersion,
-    Stage,
-    TrustedState,
-    describe_missing_versions,
-)
+from drengine.estate.backup_shapes import MissingVersion
+from drengine.estate.candidate_hsm import Candidate, Stage, TrustedState, describe_missing_versions
 from drengine.estate.hsm.lineage import lineage_of, lineage_of_tags
 from drengine.estate.hsm.production import advise_signature
 from drengine.estate.hsm.standby import recorded_standbys

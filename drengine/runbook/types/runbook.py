@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple, TypedDict
 
-from drengine.common.canonical_json import Json
+from drengine.common.canonical_json import Json, sha256_hex
 from drengine.runbook.types.catalogue import COMMANDS
 
 API_VERSION = "drengine/v1"
@@ -326,3 +326,15 @@ class RunClass(StrEnum):
     INCIDENT = "incident"
     ROUTINE = "routine"
     TABLETOP = "tabletop"
+
+
+def task_id(name: str, *subjects: object) -> str:
+    """Return the id of a manual task. A closure applies to every task of an incident with that id.
+
+    Parameters:
+        name: what kind of work it is, such as `start-instance`. Never change a released name.
+        subjects: the values that make it a different task, such as a resource id. A task about a
+            failure names its run, so that the next failure is a new task.
+    """
+    identity = "\n".join(str(subject).lower() for subject in subjects)
+    return f"{name}-{sha256_hex(identity.encode())[:12]}"

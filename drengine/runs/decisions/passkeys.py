@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from drengine.actions.gate_wording.wording import BLOB
+from drengine.actions.gate_wording.fact_wordings import BLOB
 from drengine.ceremony.documents.result import parse_result
 from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.common.canonical_json import JsonObject, sha256_hex

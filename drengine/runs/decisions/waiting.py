@@ -13,7 +13,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.actions.gate_wording.wording import BLOB
+from drengine.actions.gate_wording.fact_wordings import BLOB
 from drengine.common.canonical_json import digest, sha256_hex
 from drengine.common.errors import GuardError, InputFileError, KitUnavailable
 from drengine.common.files import write_new

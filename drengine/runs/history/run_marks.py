@@ -13,13 +13,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from drengine.common.errors import GuardError, JournalDamaged
-from drengine.common.ids import RunId, task_id
+from drengine.common.ids import RunId
 from drengine.common.json_values import texts
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
 from drengine.engine.state.run import RunState, UnverifiedOperator, unverified_operator
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.hsm.production import HsmSuccession, SuccessionKind
+from drengine.runbook.types.runbook import task_id
 
 _SIGNED: Final = "signed-in-kit"
 _NOT_FOLLOWED: Final = "not-followed"

@@ -18,12 +18,13 @@ from drengine.common.json_values import objects, text
 from drengine.common.times import utc_text
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.records import Record
+from drengine.engine.state.tasks import CLOSURES
 from drengine.engine.trust.approval import read_approval
 from drengine.estate.signed_estate import SignedEstate
 from drengine.evidence.corrective_actions_store import changed_tasks
 from drengine.host.home import kit_copy_folder
 from drengine.kit.format.chain import Chain
-from drengine.kit.format.records import CLOSURES, verify_record
+from drengine.kit.format.records import verify_record
 from drengine.kit.format.signed import untrusted
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.local_versions import read_files, read_local_chain

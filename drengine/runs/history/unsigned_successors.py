@@ -16,7 +16,7 @@ from drengine.common.ids import RunId
 from drengine.engine.journal.store import JournalStore
 from drengine.estate.hsm.production import HsmSuccession
 from drengine.kit.format.call import UnverifiedStage
-from drengine.kit.format.succession import ProductionHsm, stated_succession
+from drengine.kit.format.hsm_succession import ProductionHsm, stated_succession
 from drengine.kit.kit import Kit
 from drengine.kit.production import production_hsm_and_storage, successions, verified_succession
 from drengine.kit.run_link import kit_link

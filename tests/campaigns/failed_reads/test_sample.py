@@ -10,7 +10,7 @@ from campaigns.failed_reads.judge import Scene, judge
 from campaigns.failed_reads.scenes import Campaign, name_play
 from campaigns.failed_reads.stage import open_stage
 from campaigns.failed_reads.wire import Failure, Fault, Side
-from drengine.azure.tenant import Tenant
+from drengine.azure.all_subscriptions import Tenant
 
 pytestmark = [
     pytest.mark.slow,

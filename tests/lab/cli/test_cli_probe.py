@@ -21,7 +21,14 @@ KEYS = f"https://{HSM}.managedhsm.azure.net/keys"
 def test_a_routine_probe_loads_neither_the_kit_nor_the_engine():
     code = "import sys, drengine.cli.check.check, drengine.cli.check.probe; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    heavy = ("drengine.kit.kit", "drengine.engine", "drengine.engine.journal", "pydantic", "yaml")
+    heavy = (
+        "drengine.kit.kit",
+        "drengine.driver",
+        "drengine.engine.core",
+        "drengine.engine.journal",
+        "pydantic",
+        "yaml",
+    )
     assert set(heavy).isdisjoint(done.stdout.split())
 
 

@@ -149,7 +149,7 @@ def test_every_name_that_is_read_from_the_inputs_of_a_step_is_a_known_input() ->
     )
     names = {
         found[1] or found[2]
-        for folder in ("actions", "rules", "engine")
+        for folder in ("actions", "driver", "engine/core")
         for file in (package / folder).rglob("*.py")
         for found in literal.finditer(file.read_text())
     }

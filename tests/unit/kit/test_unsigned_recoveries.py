@@ -29,10 +29,10 @@ from drengine.kit.run_link import KitLink, link_to_kit
 from drengine.kit.unsigned_recoveries import open_recovery_times, unsigned_incidents
 from drengine.protect.check import daily
 from drengine.recover.planner.find_options import RecoverRequest, named_hsm
-from drengine.runs.check_history.history import accept
 from drengine.runs.drive.calls import UnverifiedSender
 from drengine.runs.drive.kit_transfer import copy_to_kit
 from drengine.runs.drive.options import KitAccess
+from drengine.runs.past_checks.history import accept
 from drengine.runs.plans.from_kit import config_for, is_of_estate, kit_for_planning
 from drengine.runs.plans.unsigned_changes import recovery_marks, unsigned_recovery_warnings
 from drengine.runs.status.view import read_run

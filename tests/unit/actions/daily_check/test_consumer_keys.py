@@ -26,7 +26,7 @@ from drengine.estate.differences.check_snapshot import Protected, Resource
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
 from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.runbook.types.findings import STOPS, Severity
-from drengine.runs.check_history.lost_resources import ResourceTracker
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 OLD, NEW = (f"https://{name}.managedhsm.azure.net/keys/data/1" for name in ("first", "target"))
 FILES = Consumer("/subscriptions/s/files", STORAGE_ACCOUNT, "files", "rg", "x", "s", NEW, ("p",))

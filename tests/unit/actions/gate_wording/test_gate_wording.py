@@ -35,8 +35,8 @@ from support.gate_facts import (
     shipped_gates,
 )
 
+from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS
 from drengine.actions.gate_wording.principals import Principals
-from drengine.actions.gate_wording.wording import FACTS
 from drengine.driver.principal_names import find_principal_names, list_consumer_identities
 from drengine.estate.hsm.roles import ADMINISTRATOR
 from drengine.estate.signed_estate import KIT, SignedEstate
@@ -68,14 +68,14 @@ def looked_up(lines):
 
 def test_exactly_the_facts_of_shipped_gates_have_a_wording_and_a_sample():
     shown = {name for gate in GATES.values() for name in gate["facts"]}
-    assert shown == FACTS.keys() == USUAL.keys()
+    assert shown == FACT_WORDINGS.keys() == USUAL.keys()
 
 
 @pytest.mark.parametrize("gate", GATES)
 def test_a_shipped_gate_shows_only_sentences(gate):
     prose = prose_of_gate(GATES[gate])
     assert prose.lines
-    assert_only_sentences((*prose.lines, *prose.warnings), FACTS)
+    assert_only_sentences((*prose.lines, *prose.warnings), FACT_WORDINGS)
 
 
 @pytest.mark.parametrize("release", sorted(path.parent.name for path in REPLAY.glob("*/plan.*")))
@@ -159,7 +159,7 @@ def groups(**members):
 def test_what_is_unusual_about_a_fact_is_said_in_a_sentence(fact, expected):
     lines = lines_of(*fact)
     assert expected in "\n".join(lines)
-    assert_only_sentences(lines, FACTS)
+    assert_only_sentences(lines, FACT_WORDINGS)
 
 
 def test_a_fact_without_a_wording_is_an_indented_list():

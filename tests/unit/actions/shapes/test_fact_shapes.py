@@ -9,8 +9,8 @@ from typing import get_args, get_type_hints, is_typeddict
 import pytest
 
 from drengine.actions import rules
-from drengine.actions.gate_wording.describe import shape_of
-from drengine.actions.gate_wording.wording import FACTS
+from drengine.actions.gate_wording.describe_fact import shape_of
+from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS
 from drengine.actions.registry import OTHERS, REGISTRY
 
 UNDECLARED = frozenset(
@@ -42,9 +42,9 @@ def test_every_new_fact_returns_a_typed_dict():
     assert sorted(set(untyped) - UNDECLARED) == []
 
 
-@pytest.mark.parametrize("name", FACTS)
+@pytest.mark.parametrize("name", FACT_WORDINGS)
 def test_a_wording_takes_what_its_fact_returns(name):
-    assert shape_of(FACTS[name]) == declared_shape(name)
+    assert shape_of(FACT_WORDINGS[name]) == declared_shape(name)
 
 
 def name_of_fact(node):
@@ -62,7 +62,7 @@ def test_a_rule_assigns_a_gates_fact_to_a_variable_of_its_shape():
         annotations = {node.value: ast.unparse(node.annotation) for node in assignments}
         for node in nodes:
             name = name_of_fact(node)
-            if name not in FACTS:
+            if name not in FACT_WORDINGS:
                 continue
             if record_of(declared_shape(name)).__name__ not in annotations.get(node, ""):
                 untyped.append(f"{path.name}:{node.lineno}")
@@ -95,7 +95,7 @@ def members_read_by(wording):
 
 def test_a_new_member_is_worded_or_deliberately_left_to_the_details():
     left_out = {}
-    for name, wording in FACTS.items():
+    for name, wording in FACT_WORDINGS.items():
         members = get_type_hints(record_of(shape_of(wording))).keys()
         if unread := members - members_read_by(wording):
             left_out[name] = " ".join(sorted(unread))

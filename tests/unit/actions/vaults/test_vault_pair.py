@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from drengine.actions.action import Absent, Busy, Present, StepContext, Undecidable
-from drengine.actions.gate_wording.describe import describe
-from drengine.actions.gate_wording.wording import FACTS
+from drengine.actions.gate_wording.describe_fact import describe
+from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import REGISTRY
 from drengine.common.errors import AzureError, GuardError, InputError, NotAuthorized
@@ -399,7 +399,7 @@ def test_the_gate_names_every_change_and_shows_no_json():
     world = Pair([key(WEST, key_ops=("export", *WRAPS), exportable=True)])
     ctx = context(world, **rotation("RSA-HSM"))
     shown = {
-        name: describe(name, asyncio.run(REGISTRY.observers[name](ctx)), FACTS[name])
+        name: describe(name, asyncio.run(REGISTRY.observers[name](ctx)), FACT_WORDINGS[name])
         for name in ("vault-pair", "new-key")
     }
     assert shown["new-key"] == [

@@ -12,7 +12,6 @@ from support.memory_store import MemoryStore
 
 from drengine.actions.registry import CATALOGUE
 from drengine.actions.rules.sql import KEY_LOST
-from drengine.common.ids import task_id
 from drengine.common.times import instant_ms
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import LOST_LISTENERS
@@ -42,6 +41,7 @@ from drengine.evidence.report.render import render_html
 from drengine.evidence.report.summary import summary_of
 from drengine.evidence.report.times import describe_downtime
 from drengine.recover.planner.fill_inputs import PlanProposal
+from drengine.runbook.types.runbook import task_id
 
 MINUTE = 60_000
 LOST_AT = "2026-11-22T09:50:00Z"

@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 
 import pytest
+from support import recovery_stories
 from support.recovery_journals import (
     ELSEWHERE,
     FOLLOW_UP,
@@ -55,7 +56,9 @@ def estate(tmp_path):
 def recovery(estate):
     """A recovery in which an urgent task comes before the step that finds the listener lost."""
     story = estate.begin(RECOVERY, incident_at=INCIDENT)
-    story.reads("keys", evidence=estate.tell.KEYS, outputs={"work_left": ["back up"], "urgent": 1})
+    story.reads(
+        "keys", evidence=recovery_stories.KEYS, outputs={"work_left": ["back up"], "urgent": 1}
+    )
     return estate.finish(story.reads("work", outputs=REPORTED))
 
 
@@ -133,7 +136,7 @@ def test_a_group_that_a_later_follow_up_loses_again_opens_the_task_again(estate,
 
 def test_a_later_recovery_repeats_it_until_the_group_is_back(estate):
     hsm = {"incident_at": INCIDENT, "source_hsm": "hsm", "target_hsm": "hsm"}
-    first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=estate.tell.KEYS)
+    first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=recovery_stories.KEYS)
     estate.finish(first.reads("work", outputs=REPORTED))
     second = estate.recover(**hsm)
     waiting = estate.begin(FOLLOW_UP, recovery=second.run, target_hsm="hsm")
@@ -178,7 +181,7 @@ def test_a_group_that_a_follow_up_has_deleted_is_a_lost_listener_until_it_works(
 
 def test_the_follow_up_of_a_later_recovery_closes_the_tasks_of_the_earlier_one(estate):
     hsm = {"incident_at": INCIDENT, "source_hsm": "hsm", "target_hsm": "hsm"}
-    first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=estate.tell.KEYS)
+    first = estate.begin(RECOVERY, **hsm).reads("keys", evidence=recovery_stories.KEYS)
     estate.finish(first.reads("work", outputs=REPORTED))
     estate.follow_up(first, LOCK, hsm="hsm")
     second = estate.recover(**hsm)

@@ -11,8 +11,8 @@ from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.evidence.report.render import render_readiness
 from drengine.kit.open_work import OpenWork
 from drengine.kit.results import RunOutcome
-from drengine.runs.check_history.history import HsmHistory
-from drengine.runs.check_history.lost_resources import ResourceTracker
+from drengine.runs.past_checks.history import HsmHistory
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 DAY = 86_400_000
 FULL = Todo("backup", "the container is <full>", "Make room.", stops=True)

@@ -12,7 +12,7 @@ from drengine.host.home import Home
 from drengine.host.reporter import SILENT
 from drengine.host.sign_in import SignIn
 from drengine.protect.check import findings as fleet_database
-from drengine.protect.check.run import CheckJob
+from drengine.protect.check.drive_runbook import CheckJob
 
 PROVIDERS = "/subscriptions/s/resourceGroups/g/providers"
 SERVER = f"{PROVIDERS}/Microsoft.DBforPostgreSQL/flexibleServers/keyed"

@@ -14,7 +14,7 @@ from drengine.kit.measured_durations import Durations, read_durations
 from drengine.protect.check import daily as ahead
 from drengine.protect.readiness import what_if
 from drengine.protect.recovery_plan.approval import PlanApproval, last_approval, put_approval
-from drengine.runs.check_history.history import HsmHistory
+from drengine.runs.past_checks.history import HsmHistory
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ from drengine.kit.lock import lock_path, write_lock
 from drengine.kit.options import KitOptions
 from drengine.lab.hsm.roles import ADMINISTRATOR
 from drengine.protect.check.daily import check_estate
-from drengine.protect.check.run import CheckJob
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.protect.init.roles import job_role
 from drengine.protect.schedule import write
 from drengine.protect.schedule.job_access import JobEstate

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import click
 import pytest
+from support.memory_store import MemoryStore
 from support.recovery_journals import INCIDENT, RECOVERY, RecoveryJournals
 
 from drengine.cli.recover.import_copy import offer_import
@@ -18,9 +19,10 @@ from drengine.host.home import Home
     [("", ["y", " RUN "], True), ("old", [""], False), ("unrelated", [], False)],
 )
 def test_only_the_typed_id_imports_a_run_and_a_damaged_copy_does_not_hide_it(
-    store, tmp_path, monkeypatch, hsm, answers, is_imported
+    tmp_path, monkeypatch, hsm, answers, is_imported
 ):
     inputs = {"source_hsm": "old", "target_hsm": "new", "incident_at": INCIDENT}
+    store = MemoryStore()
     run = RecoveryJournals(store).begin(RECOVERY, **inputs).run
     share = tmp_path / "share"
     (share / "r-000000000000" / "journals").mkdir(parents=True)

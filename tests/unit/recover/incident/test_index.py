@@ -35,11 +35,11 @@ from drengine.recover.incident.index import IncidentState, find_lost_runs, open_
 from drengine.recover.incident.known_runs import known_runs
 from drengine.recover.incident.next_action import Health, NextAction, next_action
 from drengine.recover.incident.watch import IncidentWatch, UnlockedKey, find_open_run
-from drengine.runs.check_history.history import HsmHistory, accept
 from drengine.runs.decisions.waiting import open_gates
 from drengine.runs.history.protection import protection_of
 from drengine.runs.history.record_in_kit import record_result
 from drengine.runs.history.recoveries import earlier_attempts, earlier_recoveries
+from drengine.runs.past_checks.history import HsmHistory, accept
 from drengine.runs.status.view import read_run
 
 OLD, NEW = "contoso-hsm", "contoso-new"

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support import kits
+from support import kits, recovery_journals, recovery_stories
 from support.recovery_journals import ELSEWHERE, INCIDENT, LOCK, RECOVERY, mark_tasks
 from unit.recover.incident.incident_home import TASK, incident_home, report_text
 
@@ -136,7 +136,7 @@ def late_recovery(incident_home):
     files = {"id": "/files", "name": "files", "kind": "storage account", "to_switch": True}
     users = {"without_key": [files], "stopped": ["mi-dev"], "with_key": 4, "total": 5}
     story = incident_home.estate.begin(actions, incident_at=INCIDENT)
-    story.reads("keys", evidence=incident_home.estate.tell.KEYS).reads("work")
+    story.reads("keys", evidence=recovery_stories.KEYS).reads("work")
     story.reads("settings", evidence={"losses": losses}).reads("users", evidence=users)
     return incident_home.sealed(incident_home.estate.finish(story))
 
@@ -226,9 +226,9 @@ def test_a_second_machine_writes_the_report_from_the_kit_and_calls_nothing_seale
 
 def test_the_top_of_the_report_has_no_subscription_id(incident_home, monkeypatch):
     monkeypatch.setattr(
-        incident_home.estate.tell,
+        recovery_journals,
         "make_plan",
-        partial(incident_home.estate.tell.make_plan, lab=False),
+        partial(recovery_journals.make_plan, lab=False),
     )
     incident_home.estate.recover()
     top = (incident_home.folder() / "report.html").read_text().partition('id="timeline"')[0]

@@ -9,8 +9,8 @@ from support.recovery_journals import ELSEWHERE, INCIDENT, RECOVERY
 from unit.recover.incident.incident_home import TASK, incident_home, report_text
 
 from drengine.kit.journals import KitCopy
-from drengine.runs.check_history.history import accept
 from drengine.runs.history.record_in_kit import record_result
+from drengine.runs.past_checks.history import accept
 
 __all__ = ["incident_home"]  # a fixture
 

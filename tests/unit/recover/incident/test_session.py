@@ -18,7 +18,7 @@ from drengine.estate.consumers.outage import InaccessibleDatabase
 from drengine.estate.recovery.follow_up import accepted_missing_ids
 from drengine.host.home import bundle_folder
 from drengine.host.reporter import SILENT
-from drengine.recover.incident import carry_out, drive_runs, new_outage, resume
+from drengine.recover.incident import main_loop, new_outage, one_run, resume
 from drengine.recover.incident.next_action import Health
 from drengine.recover.incident.operator import MissingKeyChoice
 from drengine.recover.incident.session import RecoverySession
@@ -57,7 +57,7 @@ def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=()):
     monkeypatch.setattr(resume, "read_run", lambda *_: view)
     monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     session.operator.drive, session.operator.choose_plan.return_value = drive, None
-    carry_out.carry_out(session)
+    main_loop.carry_out(session)
     return [call.args[1].runbook for call in plan.call_args_list]
 
 
@@ -80,7 +80,7 @@ def test_a_run_whose_child_was_rolled_back_is_cancelled_and_the_ways_are_offered
     session, monkeypatch
 ):
     monkeypatch.setattr(
-        drive_runs, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+        one_run, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
     )
     steps = [failed_step(RunStatus.ROLLED_BACK)]
     continue_run(session, monkeypatch, RunStatus.CANCELLED, steps_of_open_runs=steps)
@@ -134,13 +134,13 @@ def test_a_run_that_stops_for_a_missing_key_does_what_the_operator_chooses(
     session.operator.choose_for_missing_keys.return_value = choice
     cancel = Mock(return_value=Mock(remaining_changes=()))
     ended = Mock(root=Mock(status=RunStatus.CANCELLED))
-    monkeypatch.setattr(drive_runs, "cancel_run", cancel)
-    monkeypatch.setattr(drive_runs, "read_run", lambda *_: ended)
+    monkeypatch.setattr(one_run, "cancel_run", cancel)
+    monkeypatch.setattr(one_run, "read_run", lambda *_: ended)
     monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: [])
     monkeypatch.setattr(
-        drive_runs, "list_consumers_without_key", lambda _: [Mock(run="r-1/groups/fog")]
+        one_run, "list_consumers_without_key", lambda _: [Mock(run="r-1/groups/fog")]
     )
-    assert drive_runs.drive_run(session, "r-1") is (choice is MissingKeyChoice.CANCEL)
+    assert one_run.drive_run(session, "r-1") is (choice is MissingKeyChoice.CANCEL)
     assert [call.args[2] for call in cancel.call_args_list] == cancelled
     assert session.operator.drive.call_count == drives
 
@@ -186,11 +186,11 @@ def leave_role_out(session, monkeypatch, follow_up):
         "drengine.recover.incident.session.known_runs", lambda *_: [RECOVERY, follow_up]
     )
     monkeypatch.setattr(resume, "read_run", lambda *_: view)
-    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(main_loop, "read_health", lambda *_: Health.SERVES)
     monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     session.operator.agrees = lambda _, unattended: unattended
     session.operator.keeps_run.side_effect = GuardError("a script isn't asked")
-    carry_out.carry_out(session)
+    main_loop.carry_out(session)
     return [call.args[1].inputs for call in plan.call_args_list]
 
 
@@ -200,9 +200,9 @@ def test_after_no_to_another_try_only_the_runs_of_this_machine_are_sealed(
 ):
     runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
     monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: runs)
-    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(main_loop, "read_health", lambda *_: Health.SERVES)
     session.operator.agrees.return_value, session.has_imported = False, is_imported
-    carry_out.carry_out(session)
+    main_loop.carry_out(session)
     assert list(session.bundles) == sealed
 
 
@@ -258,13 +258,13 @@ def test_a_follow_up_from_before_the_new_outage_is_replaced(
     triage = replace(RECOVERY, run="r-3", created_ms=2 * 86_400_000)
     runs = [RECOVERY, replace(FOLLOW_UP, accepted={ROLE}), triage]
     monkeypatch.setattr("drengine.recover.incident.session.known_runs", lambda *_: runs)
-    monkeypatch.setattr(carry_out, "read_health", lambda *_: Health.SERVES)
+    monkeypatch.setattr(main_loop, "read_health", lambda *_: Health.SERVES)
     monkeypatch.setattr("drengine.recover.incident.follow_up.make_plan", plan := Mock())
     monkeypatch.setattr(
-        drive_runs, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
+        one_run, "cancel_run", cancel := Mock(return_value=Mock(remaining_changes=()))
     )
     session.operator.agrees.return_value = agrees
-    carry_out.carry_out(session)
+    main_loop.carry_out(session)
     assert [call.args[2] for call in cancel.call_args_list] == cancelled
     assert plan.call_args.args[1].inputs == {"recovery": "r-3", "accept_missing": [ROLE]}
 

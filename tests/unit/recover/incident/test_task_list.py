@@ -14,8 +14,8 @@ from support.recovery_journals import INCIDENT, LOCK, RECOVERY, RecoveryJournals
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.main import run
 from drengine.engine.state.records import RecordType
+from drengine.engine.state.tasks import CLOSURES
 from drengine.kit.format.members import remove
-from drengine.kit.format.records import CLOSURES
 from drengine.kit.identity import Identity, save_identity
 from drengine.kit.journals import KitCopy
 from drengine.kit.run_link import KitLink, link_to_kit

@@ -10,7 +10,7 @@ from typing import Any, TypedDict
 import pytest
 from support.two_step_run import WHERE
 
-from drengine.actions.gate_wording.request import describe_request
+from drengine.actions.gate_wording.describe_request import describe_request
 from drengine.api import DiscoverySpec
 from drengine.host.runbooks.library import Library, catalogue, find_shipped, shipped_runbook_names
 from drengine.host.runbooks.validate import find_shipped_callers, validate

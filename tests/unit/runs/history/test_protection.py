@@ -9,7 +9,8 @@ from functools import partialmethod
 from types import SimpleNamespace as Fake
 
 import pytest
-from support import kits
+from support import kits, recovery_journals, recovery_stories
+from support.journal_story import Story
 from support.recovery_journals import (
     ELSEWHERE,
     FOLLOW_UP,
@@ -314,7 +315,7 @@ def test_a_comparison_of_the_consumers_closes_their_tasks_without_changing_the_j
     released = "owner of st-data: it is not switched: refused"
     story = estate.begin(RECOVERY, runbook="mhsm-full-recovery", incident_at=INCIDENT)
     of_action = {"work_left": [marked, released], **mark_tasks("consumers", [marked])}
-    story.reads("keys", evidence=estate.tell.KEYS, outputs=of_action)
+    story.reads("keys", evidence=recovery_stories.KEYS, outputs=of_action)
     recovery = estate.finish(story.reads("work", outputs={"work_left": [listed, APP_TASK]}))
     journal = list(estate.store.read(recovery.run))
     estate.follow_up(recovery, compared=["locks"])
@@ -501,13 +502,13 @@ def kit_site(estate, tmp_path, monkeypatch):
     monkeypatch.setattr(kits.Site, "home", lambda *_: Home(estate.store.home))
     with site.open(words=site.words) as kit:
         frozen = {"kit": {"id": kit.id, "version": 1, "address": site.address}}
-    without_kit = estate.tell.make_plan
+    without_kit = recovery_journals.make_plan
 
     def make_plan(*given, **named):
         plan = without_kit(*given, **named)
         return replace(plan, summary={**plan.summary, **frozen})
 
-    monkeypatch.setattr(estate.tell, "make_plan", make_plan)
+    monkeypatch.setattr(recovery_journals, "make_plan", make_plan)
     monkeypatch.setattr(TerminalPerson, "signer", lambda _, me: kits.signer(me.name))
     save_identity(site.home(), Identity("otto", "p256", "", kits.public_key("otto").public))
     return site
@@ -548,7 +549,7 @@ def by_deputy(estate, monkeypatch):
     """Return a recovery that dora started without an operator's key."""
     mark = {UNVERIFIED: {"name": "dora", "keyid": ""}}
     with monkeypatch.context() as patch:
-        patch.setattr(estate.tell.Story, "create", partialmethod(estate.tell.Story.create, **mark))
+        patch.setattr(Story, "create", partialmethod(Story.create, **mark))
         return estate.recover()
 
 
@@ -576,9 +577,9 @@ def test_the_protection_begins_when_the_journal_is_signed(estate, by_deputy):
 
 
 def test_the_result_that_an_operator_signs_does_not_lack_that_signature(estate, monkeypatch):
-    estate = RecoveryJournals(estate.tell, estate.store, "incident")
+    estate = RecoveryJournals(estate.store, "incident")
     mark = {UNVERIFIED: {"name": "dora", "keyid": ""}}
-    story = estate.tell.Story
+    story = Story
     monkeypatch.setattr(story, "create", partialmethod(story.create, **mark))
     by_deputy = estate.recover(target_hsm="contoso-new")
     follow_up = estate.follow_up(by_deputy, hsm="contoso-new")

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support import recovery_stories
 from support.fake_reads import context
 from support.recovery_journals import FOLLOW_UP, INCIDENT, RECOVERY, RecoveryJournals
 
@@ -62,7 +63,7 @@ def estate(tmp_path):
 
 def recover(estate, outputs, runbook=""):
     story = estate.begin(RECOVERY, runbook=runbook, **HSMS)
-    story.reads("keys", evidence=estate.tell.KEYS).reads("work", outputs=outputs)
+    story.reads("keys", evidence=recovery_stories.KEYS).reads("work", outputs=outputs)
     return estate.finish(story)
 
 
@@ -436,7 +437,7 @@ def test_going_back_without_a_kit_ends_the_tasks_until_the_consumers_return(esta
 
 
 def test_the_tasks_of_a_cancelled_recovery_end_while_its_consumers_are_switched_back(estate):
-    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=estate.tell.KEYS)
+    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=recovery_stories.KEYS)
     recovery.reads("work", outputs=store_tasks([TERRAFORM], "new"))
     recovery.say(RecordType.RUN_CANCELLED, reason="the region is back")
     statuses = [task.status for task in checklist(estate, recovery)]
@@ -452,7 +453,7 @@ def test_a_later_switch_ends_a_cancelled_recoverys_task_only_for_its_own_consume
         ManualTask(name, "", f"switch {name}", kinds=("consumers",), resource=f"/x/{name}")
         for name in ("Files", "disks")
     ]
-    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=estate.tell.KEYS)
+    recovery = estate.begin(RECOVERY, **HSMS).reads("keys", evidence=recovery_stories.KEYS)
     recovery.reads("work", outputs=store_tasks(tasks, "new"))
     recovery.say(RecordType.RUN_CANCELLED, reason="the region is back")
     actions = {"switch": "consumer.repoint"}
@@ -486,7 +487,7 @@ def test_the_result_names_a_scope_until_a_follow_up_has_searched_it(
 ):
     task = ManualTask("unchecked", "", "check: eastus is down", kinds=(UNTIL_SEARCHED,))
     story = estate.begin({"keys": RECOVERY["keys"], "users": "proof.users"}, **HSMS)
-    story.reads("keys", evidence=estate.tell.KEYS)
+    story.reads("keys", evidence=recovery_stories.KEYS)
     evidence = {"without_key": [], "gaps": ["eastus is down", "an unknown principal"]}
     recovery = estate.finish(
         story.reads("users", evidence=evidence, outputs=store_tasks([task], "new"))

@@ -17,7 +17,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.config_file import load_config
 from drengine.kit.options import KitOptions
 from drengine.protect.check import daily
-from drengine.protect.check.run import CheckJob
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.protect.schedule.notify import send_test
 from drengine.runs.notify import heartbeat
 

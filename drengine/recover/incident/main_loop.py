@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from drengine.recover.incident.drive_runs import start_plan
 from drengine.recover.incident.follow_up import should_start_follow_up, start_follow_up
 from drengine.recover.incident.new_outage import read_health
 from drengine.recover.incident.next_action import NextAction, next_action
+from drengine.recover.incident.one_run import start_plan
 from drengine.recover.incident.resume import resume_run
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.incident.switch_hsms import (

@@ -39,7 +39,7 @@ from drengine.evidence.report.readiness import (
 from drengine.evidence.text import utc
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT
-from drengine.kit import results
+from drengine.kit.format.hsm_succession import read_succession
 from drengine.kit.format.members import remove
 from drengine.kit.inventories import put_inventory
 from drengine.kit.open import KitUse
@@ -62,8 +62,8 @@ from drengine.recover.incident import choose_one_hsm
 from drengine.recover.planner.options import REBUILD, UNDELETE
 from drengine.recover.planner.safeguards import other_machine_warnings
 from drengine.recover.planner.unknown_hsms import KnownHsms, UnknownHsm
-from drengine.runs.check_history.history import HsmHistory, accept
 from drengine.runs.history.task_checklist import CLOSED, Task
+from drengine.runs.past_checks.history import HsmHistory, accept
 
 HSM, RUN, ROLE = "contoso-hsm", "r-000000000001", "incident-commander"
 
@@ -176,8 +176,8 @@ def test_a_succession_outlives_its_people_unless_both_keys_were_stolen(site, sto
 
 def test_a_succession_is_verified_once_until_the_kit_changes(site, monkeypatch):
     recover(site)
-    verify = Mock(wraps=results.read_succession)
-    monkeypatch.setattr(results, "read_succession", verify)
+    verify = Mock(wraps=read_succession)
+    monkeypatch.setattr("drengine.kit.production.read_succession", verify)
 
     assert (served(site).hsm, served(site).hsm, verify.call_count) == ("second", "second", 1)
 

@@ -22,8 +22,8 @@ from drengine.evidence.report.readiness import ReadinessCheck, stopped_check
 from drengine.kit.open_work import OpenWork
 from drengine.kit.retirements import Retirement
 from drengine.runbook.types.findings import Acceptance
-from drengine.runs.check_history.history import HsmHistory, choose_findings
-from drengine.runs.check_history.lost_resources import ResourceTracker
+from drengine.runs.past_checks.history import HsmHistory, choose_findings
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 CHECK = ReadinessCheck("r-1", "old", is_lab=False, at_ms=9, todo=())
 NEEDED = BackupsAtStake(("mi/sales",), "2037-01-01T00:00:00Z")

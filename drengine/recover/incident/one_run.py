@@ -1,4 +1,4 @@
-"""Start, drive and cancel the runs of a recovery, and ask about consumers without a key."""
+"""Start, drive or cancel one run of a recovery, and ask about consumers without a key."""
 
 from __future__ import annotations
 

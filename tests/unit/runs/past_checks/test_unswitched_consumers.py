@@ -6,7 +6,7 @@ import pytest
 
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.differences.check_snapshot import Protected, Resource
-from drengine.runs.check_history.lost_resources import ResourceTracker
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 FILES = Resource("/subscriptions/s/files", "storage account")
 INSTANCE = Resource("/subscriptions/s/mi", kind_of(MANAGED_INSTANCE).singular)

@@ -13,7 +13,7 @@ from drengine.actions.gate_wording.context import (
     describe_context,
     describe_hsms,
 )
-from drengine.actions.gate_wording.describe import (
+from drengine.actions.gate_wording.describe_fact import (
     OTHER_FORM,
     as_list,
     describe,
@@ -21,9 +21,9 @@ from drengine.actions.gate_wording.describe import (
     list_undeclared,
 )
 from drengine.actions.gate_wording.earlier_announcements import is_earlier_announcement
+from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS, choose_wording
 from drengine.actions.gate_wording.phrases import bullets
 from drengine.actions.gate_wording.principals import Principals
-from drengine.actions.gate_wording.wording import FACTS, choose_wording
 from drengine.common.shell import command
 from drengine.common.text import one_line, visible
 from drengine.engine.state.run import SECOND_PERSON, UNVERIFIED, unverified_operator
@@ -82,8 +82,8 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> Prose:
     lines += describe_hsms(context)
     warnings = [*context_warnings(context)]
 
-    known_facts = [name for name in FACTS if name in asked.facts]
-    other_facts = sorted(set(asked.facts) - set(FACTS))
+    known_facts = [name for name in FACT_WORDINGS if name in asked.facts]
+    other_facts = sorted(set(asked.facts) - set(FACT_WORDINGS))
     for name in (*known_facts, *other_facts):
         excerpts: list[Any] = []
         fact = first_rows(asked.facts[name], excerpts)

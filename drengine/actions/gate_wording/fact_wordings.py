@@ -1,4 +1,4 @@
-"""List the wording of each fact that a shipped gate shows. `describe` applies one."""
+"""List the wording of each fact that a shipped gate shows. `describe_fact` applies one."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from typing import Final
 
 from drengine.actions.gate_wording import candidate, consumers, hsms, keys, restores
-from drengine.actions.gate_wording.describe import Wording
+from drengine.actions.gate_wording.describe_fact import Wording
 from drengine.runbook.types.gate_context import GateContext
 
 BLOB: Final = "restore-blob"
 
-FACTS: Final[Mapping[str, Wording]] = {
+FACT_WORDINGS: Final[Mapping[str, Wording]] = {
     "lost-region": consumers.describe_lost_region,
     "failovers": consumers.describe_failovers,
     "source-hsm": hsms.describe_source,
@@ -66,4 +66,4 @@ def choose_wording(name: str, context: GateContext) -> Wording | None:
     """Return the wording of a fact in a request with this context; None if it has none."""
     if name == "source-hsm" and context.get("source_from_inventory"):
         return hsms.describe_recorded_source
-    return FACTS.get(name)
+    return FACT_WORDINGS.get(name)

@@ -21,7 +21,7 @@ from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.runbooks.library import Document
 from drengine.host.sign_in import SignIn
-from drengine.kit.format.succession import ProductionHsm
+from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.kit import Kit
 from drengine.kit.runbooks import USE_SHIPPED
 from drengine.runbook.types.runbook import RunClass

@@ -62,13 +62,13 @@ from drengine.kit.production import carry_switches, read_production
 from drengine.kit.results import NEEDED_HSMS, RunOutcome, daily_check_follows, read_needed_hsms
 from drengine.kit.retirements import Retirement, put_retirement, read_retirements
 from drengine.kit.unsigned_recoveries import unsigned_findings
-from drengine.runs.check_history.loss_findings import (
+from drengine.runs.history.protection import not_followed_task
+from drengine.runs.past_checks.loss_findings import (
     describe_database_backups,
     loss_finding,
     lost_key_findings,
 )
-from drengine.runs.check_history.lost_resources import ResourceTracker
-from drengine.runs.history.protection import not_followed_task
+from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 T = TypeVar("T")
 
