@@ -16,7 +16,7 @@ Actions, by what they work on:
     daily_check/, rehearsal/
                    the steps of the daily check; a temporary copy of an HSM
 
-What they share:
+What they share, which only reads and compares:
 
     lookup/, key_use/, inventory/
                    find a step's HSMs and storage; who uses a key; take an inventory

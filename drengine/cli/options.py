@@ -76,8 +76,8 @@ def _current_command(home: Home) -> RecordedCommand:
 
     The result contains no value that the user typed.
     """
-    from drengine.host.record_answers import RecordedCommand  # noqa: PLC0415 - as above
-    from drengine.kit.find import candidate_kits  # noqa: PLC0415 - on this path only
+    from drengine.host.record_answers import RecordedCommand  # noqa: PLC0415 - on this path only
+    from drengine.kit.find import candidate_kits  # noqa: PLC0415 - as above
 
     context = click.get_current_context()
     parameters = context.params

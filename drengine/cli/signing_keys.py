@@ -146,8 +146,8 @@ def trust_command(
         if any((public, passkey, roles, dropped, accounts, until, revoked)):
             raise click.UsageError("With --remove you can only give --sealer.")
         return _remove_key(folder, name, removed, output_format, sealer=sealer)
-    from drengine.engine.trust.enroll import KeyToEnrol  # noqa: PLC0415 - as above
-    from drengine.host.signing_keys import existing_key, read_public_key, trust_key  # noqa: PLC0415 - loads cryptography
+    from drengine.engine.trust.enroll import KeyToEnrol  # noqa: PLC0415 - loads cryptography
+    from drengine.host.signing_keys import existing_key, read_public_key, trust_key  # noqa: PLC0415 - as above
 
     if public and passkey:
         raise click.UsageError("Give either --public or --passkey.")

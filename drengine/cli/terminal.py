@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,8 +14,8 @@ from drengine.cli import output, streams
 from drengine.common.errors import InputError, UsageError
 from drengine.common.system import IS_WINDOWS
 from drengine.host.home import Home
-from drengine.host.reporter import Reporter
 from drengine.kit.options import CONFIG_FILE
+from drengine.runs.drive.follower import RunFollower
 from drengine.runs.status import command_prefix
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Terminal(Reporter):
+class Terminal(RunFollower):
     """Prints notices to standard error, and the progress of a run to standard output.
 
     Parameters:
@@ -93,7 +93,7 @@ class Terminal(Reporter):
         A terminal gets a live board, and other output gets plain lines. `quiet` shows nothing.
         """
         if self.quiet:
-            return nullcontext(lambda *_: None)
+            return super().following(plan, view)
         from drengine.cli.progress import progress_for  # noqa: PLC0415 - loads the engine
 
         return progress_for(

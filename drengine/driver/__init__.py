@@ -14,6 +14,11 @@ Where a request is sent:
 - `check_return` and `check_administrators` ask people again if a lost region is back, or an adopted
   HSM has other administrators.
 
+Where a gate asks:
+
+- `request_gate` records what approvers see, with the names from `principal_names`.
+- `recheck_gates` reads its failed checks again while it waits.
+
 Where an approval is checked:
 
 - when it arrives: `inbox.check_signature` checks its signature (`engine/trust/check_approval`), and

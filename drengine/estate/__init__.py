@@ -9,7 +9,8 @@
     differences/         how the present differs from an inventory
     recovery/            the purpose and outcome of a run, and what it leaves to its follow-up
 
-Nothing here reads a clock, a file or the network.
+Nothing here reads a clock, a file or the network. The values are frozen, and can be written as
+canonical JSON unless they hold a secret.
 
 May import `engine`, `runbook` and `common`.
 """

@@ -15,6 +15,7 @@ from architecture.source import Module
 from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names
 
 DEFINE_THE_NAMES = ("actions/", "lab/")
+ONLY_USE_THE_NAMES = ("actions/gate_wording/", "actions/shapes/")
 
 EXCEPTIONS = {
     "runbook": {
@@ -31,6 +32,7 @@ EXCEPTIONS = {
         "estate/recovery/earlier_tasks.py": "whose tasks in old journals are drengine's own words",
     },
     "action": {
+        "actions/gate_wording/context.py": "the approver's sentences about what an action grants",
         "estate/recovery/earlier_tasks.py": "whose tasks in old journals are drengine's own words",
         "engine/state/tasks.py": "a rehearsal leaves its source in production, also in old journals",
         "runbook/recovery.py": "copies of released runbooks that lack the key `recovers`",
@@ -49,6 +51,7 @@ EXCEPTIONS = {
         "evidence/report/summary.py": "the report's sentences about what each action did",
     },
     "step": {
+        "actions/shapes/recovery.py": "kinds of resource that have the same names as steps",
         "recover/planner/estimate_duration.py": "ends an estimate before the soak; a copy's is only longer",
         "recover/planner/needed_people.py": "leaves out the approvers of two gates that few runs reach",
         "runs/history/task_checklist.py": "a kind of resource that has the same name as a step",

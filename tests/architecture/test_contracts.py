@@ -70,6 +70,7 @@ def is_kept(name, graph):
         ("web.app", "drengine.lab.server", LAYERS),
         ("engine.core.retry", "drengine.estate.azure_error_codes", LAYERS),
         ("actions.action", "drengine.driver.send", LAYERS),
+        ("actions.rules.hsm", "drengine.actions.hsm.create", "Rules and shapes"),
         ("cli.output", "drengine.cli.screen", CYCLE),
     ],
 )
@@ -97,12 +98,13 @@ def test_a_new_module_must_get_a_layer(graph, package, contract):
     assert not is_kept(contract, planted)
 
 
-def test_every_top_level_module_that_is_pure_must_stay_so(graph):
+def test_every_package_and_common_module_that_is_pure_must_stay_so(graph):
     options = options_of(PURE)
     outside = set(options["forbidden_modules"])
+    candidates = graph.find_children("drengine") | graph.find_children("drengine.common")
     pure = {
         module
-        for module in graph.find_children("drengine") - {"drengine.__main__"}
+        for module in candidates - {"drengine.__main__"}
         if not any(
             outside & graph.find_modules_directly_imported_by(each)
             for each in {module, *graph.find_descendants(module)}

@@ -10,7 +10,7 @@ import re
 
 import pytest
 from architecture.named_commands import unknown_in, unquoted_in
-from architecture.shipped_names import DEFINE_THE_NAMES, EXCEPTIONS, names_in
+from architecture.shipped_names import DEFINE_THE_NAMES, EXCEPTIONS, ONLY_USE_THE_NAMES, names_in
 from architecture.source import ROOT, Module, parse_package
 
 from drengine.cli.main import run
@@ -79,7 +79,7 @@ def names_by_file(modules):
     return {
         file: names_in(module)
         for file, module in {**modules, "templates/verify.py": verifier}.items()
-        if not file.startswith(DEFINE_THE_NAMES)
+        if file.startswith(ONLY_USE_THE_NAMES) or not file.startswith(DEFINE_THE_NAMES)
     }
 
 

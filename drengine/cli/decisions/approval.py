@@ -417,8 +417,8 @@ def _store_standing_in_kit(
     Raises:
         DrError: the kit has no standby or can't be written, or the person lacks a key or the role.
     """
-    from drengine.cli.kit.person import TerminalPerson as KeyOwner  # noqa: PLC0415 - as above
-    from drengine.kit.open import KitUse, open_kit  # noqa: PLC0415 - only with a kit
+    from drengine.cli.kit.person import TerminalPerson as KeyOwner  # noqa: PLC0415 - only with a kit
+    from drengine.kit.open import KitUse, open_kit  # noqa: PLC0415 - as above
     from drengine.protect.schedule.standing_approvals import approve_refreshes  # noqa: PLC0415 - as above
 
     person = KeyOwner(home, keys["passphrase"])

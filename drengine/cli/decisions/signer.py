@@ -112,8 +112,8 @@ def open_key(path: Path, passphrase: str | None) -> Any:
         Waiting: the passphrase is not available.
         InputFileError: the key cannot be opened.
     """
-    from drengine.engine.trust.keys import load_key  # noqa: PLC0415 - as above
-    from drengine.host.secrets import SecretResolver  # noqa: PLC0415 - only where a key is used
+    from drengine.engine.trust.keys import load_key  # noqa: PLC0415 - only where a key is used
+    from drengine.host.secrets import SecretResolver  # noqa: PLC0415 - as above
 
     # A missing file is reported before anyone types its passphrase.
     hint = command("Check the path, or make a key: drengine key init {}", path)

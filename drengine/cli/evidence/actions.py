@@ -54,10 +54,10 @@ def _open_tasks(
     `names` are the ids that the command was given. If all of them are corrective actions, which the
     kit doesn't store, the `kit` options are ignored.
     """
-    from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - as above
-    from drengine.cli.terminal import Terminal  # noqa: PLC0415 - not for --help
-    from drengine.recover.incident.task_list import open_task_list  # noqa: PLC0415 - loads the kit
-    from drengine.runs.reports.corrective_actions import is_task_name  # noqa: PLC0415 - loads the evidence
+    from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - not for --help
+    from drengine.cli.terminal import Terminal  # noqa: PLC0415 - loads the kit
+    from drengine.recover.incident.task_list import open_task_list  # noqa: PLC0415 - loads the evidence
+    from drengine.runs.reports.corrective_actions import is_task_name  # noqa: PLC0415 - as above
 
     if names and not any(map(is_task_name, names)):
         kit = KitOptions(has_file=False)

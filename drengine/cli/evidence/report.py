@@ -60,9 +60,9 @@ def report_command(
     checked without drengine: see its README.txt. It isn't signed; `drengine evidence seal` writes
     a signed one. You can write both kinds of report before a run has ended.
     """
-    from drengine.evidence.bundle.folder import TERRAFORM  # noqa: PLC0415 - as above
+    from drengine.evidence.bundle.folder import TERRAFORM  # noqa: PLC0415 - loads the templates
     from drengine.recover.incident.report import report_incident  # noqa: PLC0415 - as above
-    from drengine.runs.reports.report import write_report  # noqa: PLC0415 - loads the templates
+    from drengine.runs.reports.report import write_report  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
     if out is not None:
@@ -131,8 +131,8 @@ def verify_command(
     losses that follow from them. With --trust, every run must be sealed. Exits with 0 if
     everything is correct, otherwise with 9.
     """
-    from drengine.evidence.bundle.incident import is_incident_folder  # noqa: PLC0415 - as above
-    from drengine.evidence.operations.verify import kit_trust, verify, verify_incident  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.bundle.incident import is_incident_folder  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.verify import kit_trust, verify, verify_incident  # noqa: PLC0415 - as above
 
     # Choose the trusted keys: the folder of --trust, or else the kit's.
     is_trust_given = trust is not None
@@ -278,8 +278,8 @@ def _run_json(folder: Path, report: VerifyReport | BundleReport, names_from: str
 
     `names_from` says where the sealer's name was looked up: in a trust folder or in the kit.
     """
-    from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - as above
-    from drengine.evidence.operations.verify import break_glass_uses  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.bundle.verify_bundle import BundleReport  # noqa: PLC0415 - loads the evidence rules
+    from drengine.evidence.operations.verify import break_glass_uses  # noqa: PLC0415 - as above
     from drengine.evidence.report.outcome import losses_of  # noqa: PLC0415 - as above
 
     document: dict[str, Any] = {

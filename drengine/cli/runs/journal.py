@@ -101,9 +101,9 @@ def copy_command(
     without updating the kit, or to replace a damaged copy. It also signs a run that was driven
     without an operator's key.
     """
-    from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - as above
+    from drengine.cli.runs.kit_journals import confirm_review  # noqa: PLC0415 - loads the engine
     from drengine.engine.run_state import read_state  # noqa: PLC0415 - as above
-    from drengine.runs.drive.kit_transfer import copy_to_kit  # noqa: PLC0415 - loads the engine
+    from drengine.runs.drive.kit_transfer import copy_to_kit  # noqa: PLC0415 - as above
     from drengine.runs.history.run_marks import unsigned_starter  # noqa: PLC0415 - as above
 
     home = Home.from_environment()

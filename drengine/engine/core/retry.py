@@ -1,6 +1,6 @@
 """Decide when the engine polls or retries, and describe failures for the journal.
 
-The layers below the engine never repeat a request that changes something, so each attempt is
+Actions and Azure's clients never repeat a request that changes something, so each attempt is
 decided here and recorded.
 """
 

@@ -4,5 +4,7 @@
 its parts for callers that have only two listings. `replaced.judge_replacement` decides whether the
 HSM under a recorded name is still the recorded one.
 
+`tests/unit/estate/differences/test_inventory_members.py` lists which members are compared.
+
 The results are raw and go in both directions. The caller decides what blocks and what is reported.
 """

@@ -192,7 +192,7 @@ def create_or_reserve(
             part=plan.root,
             inputs=plan.root.inputs,
             initiator=initiator,
-            # `installation` is in a layer below the model, so it can't name the type.
+            # `common/installation` is below the engine, so it can't name the type.
             tool=cast("ToolFacts", {**tool_facts(), **OTHERS.tool_facts()}),
             targets=targets,
             unverified=start.unverified,

@@ -59,7 +59,7 @@ from drengine.runs.drive.create import (
     warn_if_unsigned,
 )
 from drengine.runs.drive.fleet_holds import refuse_if_held
-from drengine.runs.drive.follower import follow_run
+from drengine.runs.drive.follower import as_follower
 from drengine.runs.drive.options import KitAccess, Outputs, Start
 from drengine.runs.notify.notifier import Notifier, notify_in_background, notify_of_end
 from drengine.runs.plans.incident_time import check_incident
@@ -222,7 +222,7 @@ def drive(
             sending_telemetry(
                 home, store, view or RunView(plan.run_id), reporter, is_stopping
             ) as telemetry,
-            follow_run(reporter, plan, view) as progress,
+            as_follower(reporter).following(plan, view) as progress,
         ):
             # A machine that continues the run must know which notifications were sent.
             if notifier and copier:

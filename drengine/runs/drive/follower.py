@@ -3,30 +3,28 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
-from typing import Protocol, runtime_checkable
+from typing import TYPE_CHECKING
 
-from drengine.driver.environment import Listener
 from drengine.host.reporter import Reporter
-from drengine.runbook.types.plan import Plan
-from drengine.runs.status.view import RunView
+
+if TYPE_CHECKING:  # commands that drive no run load this module, too
+    from drengine.driver.environment import Listener
+    from drengine.runbook.types.plan import Plan
+    from drengine.runs.status.view import RunView
 
 
-@runtime_checkable
-class RunFollower(Protocol):
-    """A reporter that also shows the progress of runs."""
+class RunFollower(Reporter):
+    """A reporter that also gets the records of runs. This class ignores them."""
 
-    def following(self, plan: Plan, view: RunView | None) -> AbstractContextManager[Listener]:
+    def following(self, plan: Plan, view: RunView | None) -> AbstractContextManager[Listener]:  # noqa: ARG002 - for subclasses
         """Return the listener that gets each new record while a run is driven.
 
         Parameters:
             view: the run so far; None if it is about to be created.
         """
+        return nullcontext(lambda *_: None)
 
 
-def follow_run(
-    reporter: Reporter, plan: Plan, view: RunView | None
-) -> AbstractContextManager[Listener]:
-    """Return the reporter's listener; one that does nothing if it doesn't follow runs."""
-    if isinstance(reporter, RunFollower):
-        return reporter.following(plan, view)
-    return nullcontext(lambda *_: None)
+def as_follower(reporter: Reporter) -> RunFollower:
+    """Return the reporter if it follows runs, or else a follower that ignores them."""
+    return reporter if isinstance(reporter, RunFollower) else RunFollower()

@@ -88,8 +88,10 @@ def _parse_arguments() -> argparse.Namespace:
         parser.error("--seeds and --jobs must be 1 or more")
     if options.keep and options.keep.exists():
         parser.error(f"{options.keep} exists already; choose another folder for --keep")
-    if not (options.product / "drengine" / "__init__.py").exists():
-        parser.error(f"{options.product} is not a checkout of drengine")
+    if not (options.product / "drengine" / "host" / "__init__.py").exists():
+        parser.error(
+            f"{options.product} is not a checkout of drengine with the packages of this one; run its own campaign instead"
+        )
     if options.single_runs and (options.without or options.stored or options.product != PRODUCT):
         parser.error("--single-runs can't be combined with --without, --stored or --product")
     if not (options.single_runs or AZ.exists()):

@@ -17,12 +17,12 @@ from drengine.engine.core.commands import StopReason
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.run import RunStatus
 from drengine.host.home import Home
-from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
 from drengine.lab import commands
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.drive.create import create, sign_in_for
 from drengine.runs.drive.drive import Stop, drive
+from drengine.runs.drive.follower import RunFollower
 from drengine.runs.drive.options import Outputs, Start
 from drengine.runs.plans.make_plan import PlanRequest, make_plan
 
@@ -85,7 +85,7 @@ def test_a_run_that_waits_in_another_thread_stops_on_request(home, plan):
         if record.type is RecordType.GATE_REQUESTED:
             asked.set()
 
-    class Listening(Reporter):
+    class Listening(RunFollower):
         def following(self, *_):
             return nullcontext(listen)
 

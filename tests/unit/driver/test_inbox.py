@@ -17,7 +17,7 @@ from drengine.engine.state.records import Signal
 
 
 @pytest.fixture
-def place() -> GatedRun:
+def gated_run() -> GatedRun:
     return GatedRun(Person("ada", "security-officer"))
 
 
@@ -27,17 +27,21 @@ def old_door(monkeypatch):
     monkeypatch.setattr(memory_store, "check_signal", lambda _: None)
 
 
-def put(place: GatedRun, body: dict[str, Any], *, id_="s-1", kind="approve", actor="approver:eve"):
-    place.store.put_signal(Signal(id_, place.chain.run, kind, actor, body, place.clock.now))
+def put(
+    gated_run: GatedRun, body: dict[str, Any], *, id_="s-1", kind="approve", actor="approver:eve"
+):
+    gated_run.store.put_signal(
+        Signal(id_, gated_run.chain.run, kind, actor, body, gated_run.clock.now)
+    )
 
 
 @pytest.mark.usefixtures("old_door")
-def test_a_stranger_cannot_block_a_run_with_a_long_reason(place):
-    said, envelope = place.say(Person("ada", "security-officer"), reason="x" * 500_000)
+def test_a_stranger_cannot_block_a_run_with_a_long_reason(gated_run):
+    said, envelope = gated_run.say(Person("ada", "security-officer"), reason="x" * 500_000)
     body = {"step": "agree", "request_seq": said.asked.seq, "digest": said.asked.digest}
     body |= {"reason": said.reason, "role": said.role, "envelope": envelope}
-    put(place, body, id_=said.nonce, actor="approver:ada")
-    note = place.record_signals()
+    put(gated_run, body, id_=said.nonce, actor="approver:ada")
+    note = gated_run.record_signals()
     assert (note.type, note.actor) == (R.NOTE, "approver:ada")
     assert "longer than 1048576 bytes" in note.body["why"]
     kept = {name: note.body[name] for name in ("ignored", "said", "signal", "sha256", "size")}
@@ -49,8 +53,8 @@ def test_a_stranger_cannot_block_a_run_with_a_long_reason(place):
         "sha256": sha256_hex(content),
         "size": len(content),
     }
-    assert place.store.peek_signals(place.chain.run) == []
-    assert place.decide(place.people[0]).type is R.GATE_APPROVED, "the run goes on"
+    assert gated_run.store.peek_signals(gated_run.chain.run) == []
+    assert gated_run.decide(gated_run.people[0]).type is R.GATE_APPROVED, "the run goes on"
 
 
 @pytest.mark.parametrize(
@@ -63,29 +67,29 @@ def test_a_stranger_cannot_block_a_run_with_a_long_reason(place):
     ],
 )
 @pytest.mark.usefixtures("old_door")
-def test_no_part_of_a_signal_is_too_long_for_its_note(place, odd):
-    put(place, {"step": "agree"}, **odd)
-    note = place.record_signals()
+def test_no_part_of_a_signal_is_too_long_for_its_note(gated_run, odd):
+    put(gated_run, {"step": "agree"}, **odd)
+    note = gated_run.record_signals()
     assert note.type is R.NOTE
     assert len(str(note.body)) < 2_000
-    assert place.store.peek_signals(place.chain.run) == []
+    assert gated_run.store.peek_signals(gated_run.chain.run) == []
 
 
 @pytest.mark.usefixtures("old_door")
-def test_what_is_nested_as_deep_as_json_may_be_leaves_a_note(place):
+def test_what_is_nested_as_deep_as_json_may_be_leaves_a_note(gated_run):
     body: dict[str, Any] = {}
     for _ in range(39):
         body = {"a": body}
-    put(place, body)
-    assert "nested deeper" in place.record_signals().body["why"]
-    assert place.store.peek_signals(place.chain.run) == []
+    put(gated_run, body)
+    assert "nested deeper" in gated_run.record_signals().body["why"]
+    assert gated_run.store.peek_signals(gated_run.chain.run) == []
 
 
 @pytest.mark.parametrize(("signed", "kind"), [(False, R.GATE_REJECTED), (True, R.NOTE)])
-def test_the_longest_rejection_that_the_door_takes_fits_into_its_record(place, signed, kind):
+def test_the_longest_rejection_that_the_door_takes_fits_into_its_record(gated_run, signed, kind):
     if not signed:
-        place.world = replace(place.world, judge=None)
-    gate = place.gate
+        gated_run.world = replace(gated_run.world, judge=None)
+    gate = gated_run.gate
     body = {
         "step": "agree",
         "request_seq": gate.seq,
@@ -93,8 +97,8 @@ def test_the_longest_rejection_that_the_door_takes_fits_into_its_record(place, s
         "role": "security-officer",
     }
     room = MAX_SIGNAL_BYTES - len(canonical({**body, "reason": ""}))
-    put(place, {**body, "reason": "x" * room}, kind="reject")
-    taken = place.record_signals()
+    put(gated_run, {**body, "reason": "x" * room}, kind="reject")
+    taken = gated_run.record_signals()
     assert taken.type is kind
     assert "sha256" not in taken.body, "it is quoted in full"
 
@@ -119,20 +123,20 @@ def test_what_comes_behind_a_cancel_is_recorded_and_nothing_stays_in_the_inbox(m
     assert not small.store.peek_signals(RUN)
 
 
-def test_the_time_of_the_incident_is_noted_with_who_named_it(place):
+def test_the_time_of_the_incident_is_noted_with_who_named_it(gated_run):
     said = {"incident_at": "2026-11-18T03:00:00Z", "why": "the first alert"}
-    put(place, said, kind="incident", actor="operator:dana")
-    note = place.record_signals()
+    put(gated_run, said, kind="incident", actor="operator:dana")
+    note = gated_run.record_signals()
     assert (note.type, note.actor) == (R.NOTE, "operator:dana")
     assert {name: note.body[name] for name in said} == said
 
 
-def test_the_engine_records_a_note_and_its_file(place):
-    place.store.put_object(b"a photo")
+def test_the_engine_records_a_note_and_its_file(gated_run):
+    gated_run.store.put_object(b"a photo")
     sha256 = sha256_hex(b"a photo")
     said = {"text": "The door is open", "sha256": sha256, "size": 7, "file": "door.jpg"}
-    put(place, said, kind="note", actor="operator:dana")
-    note = place.record_signals()
+    put(gated_run, said, kind="note", actor="operator:dana")
+    note = gated_run.record_signals()
     assert (note.type, note.actor, note.body["why"]) == (R.NOTE, "operator:dana", said["text"])
     assert (note.body["attached"], note.body["sha256"]) == ("note", sha256)
 
@@ -140,9 +144,9 @@ def test_the_engine_records_a_note_and_its_file(place):
 @pytest.mark.parametrize(
     "said", [{"text": "x" * 2_001}, {"text": "See the file", "sha256": "0" * 64}]
 )
-def test_the_engine_ignores_a_note_that_is_too_long_or_whose_file_is_lost(place, said):
-    put(place, said, kind="note", actor="operator:dana")
-    assert place.record_signals().body["ignored"] == "note"
+def test_the_engine_ignores_a_note_that_is_too_long_or_whose_file_is_lost(gated_run, said):
+    put(gated_run, said, kind="note", actor="operator:dana")
+    assert gated_run.record_signals().body["ignored"] == "note"
 
 
 def test_a_note_that_comes_with_the_end_of_a_run_is_recorded(monkeypatch):

@@ -19,6 +19,7 @@ from drengine.runbook.types.findings import block, ok
 
 ROOMS = [Path(drengine.__file__).parent / room for room in ("actions", "driver", "engine/core")]
 FILES = [path for room in ROOMS for path in sorted(room.rglob("*.py"))]
+FILES += sorted(Path(drengine.__file__).parent.glob("engine/*.py"))
 ERRORS = {name for name, each in vars(errors).items() if isinstance(each, type)}
 CHILD = RunId("r-0123456789ab/one")
 

@@ -39,15 +39,15 @@ LOST = UnknownOutcome("the connection broke")
 
 
 @pytest.fixture
-def small() -> TwoStepRun:
+def two_steps() -> TwoStepRun:
     return TwoStepRun()
 
 
 def says(
-    small: TwoStepRun, kind: str, actor: str = "operator:x", **body: Any
+    two_steps: TwoStepRun, kind: str, actor: str = "operator:x", **body: Any
 ) -> Callable[[], None]:
     def now() -> None:
-        small.store.put_signal(Signal(f"{kind}-s", RUN, kind, actor, body, 0))
+        two_steps.store.put_signal(Signal(f"{kind}-s", RUN, kind, actor, body, 0))
 
     return now
 
@@ -61,24 +61,24 @@ def says(
         ("withdraw", R.GATE_VOIDED),
     ],
 )
-def test_what_is_said_during_the_last_look_stops_the_send(small, kind, recorded):
-    small.approve()
+def test_what_is_said_during_the_last_look_stops_the_send(two_steps, kind, recorded):
+    two_steps.approve()
     person = {"actor": "approver:a", "step": "ask"} if kind == "withdraw" else {}
-    small.meanwhile[AGAIN] = [says(small, kind, **person)]
-    outcome = small.drive()
-    assert small.change.sent == []
-    assert recorded in small.kinds()
-    assert R.INTENT not in small.kinds()
+    two_steps.meanwhile[AGAIN] = [says(two_steps, kind, **person)]
+    outcome = two_steps.drive()
+    assert two_steps.change.sent == []
+    assert recorded in two_steps.kinds()
+    assert R.INTENT not in two_steps.kinds()
     assert outcome.stop_reason is not StopReason.DONE
 
 
 @pytest.mark.parametrize("kind", ["pause", "cancel", "rollback"])
-def test_what_lies_in_the_inbox_at_the_last_moment_is_heard(small, kind):
-    small.approve()
-    small.change.just_before.append(says(small, kind))  # nothing is awaited behind it
-    small.drive()
-    assert small.change.sent == []
-    assert R.INTENT not in small.kinds()
+def test_what_lies_in_the_inbox_at_the_last_moment_is_heard(two_steps, kind):
+    two_steps.approve()
+    two_steps.change.just_before.append(says(two_steps, kind))  # nothing is awaited behind it
+    two_steps.drive()
+    assert two_steps.change.sent == []
+    assert R.INTENT not in two_steps.kinds()
 
 
 def test_what_is_said_to_the_parent_at_the_last_moment_is_heard_by_a_child():
@@ -101,89 +101,90 @@ def test_a_child_whose_parent_another_process_took_sends_nothing():
     assert family.change.sent == []
 
 
-def test_a_stop_asked_for_during_the_last_look_stops_the_send(small):
-    small.approve()
-    small.meanwhile[AGAIN] = [small.stop.set]
-    assert small.drive().stop_reason is StopReason.INTERRUPTED
-    assert small.change.sent == []
-    small.stop.clear()
-    assert small.drive().stop_reason is StopReason.DONE
-    assert len(small.change.sent) == 1
+def test_a_stop_asked_for_during_the_last_look_stops_the_send(two_steps):
+    two_steps.approve()
+    two_steps.meanwhile[AGAIN] = [two_steps.stop.set]
+    assert two_steps.drive().stop_reason is StopReason.INTERRUPTED
+    assert two_steps.change.sent == []
+    two_steps.stop.clear()
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert len(two_steps.change.sent) == 1
 
 
-def test_continue_goes_on_with_the_rollback_that_was_paused(small):
-    small.approve()
+def test_continue_goes_on_with_the_rollback_that_was_paused(two_steps):
+    two_steps.approve()
     assert (
-        send_signal(small, "rollback", reason="wrong backup").stop_reason is StopReason.ROLLED_BACK
+        send_signal(two_steps, "rollback", reason="wrong backup").stop_reason
+        is StopReason.ROLLED_BACK
     )
-    small = TwoStepRun()
-    small.approve()
-    small.change.answers.append(AzureError("400: no", status=400))
-    assert small.drive().stop_reason is StopReason.FAILED
+    two_steps = TwoStepRun()
+    two_steps.approve()
+    two_steps.change.answers.append(AzureError("400: no", status=400))
+    assert two_steps.drive().stop_reason is StopReason.FAILED
     for kind in ("rollback", "pause", "continue"):
-        says(small, kind)()
-    assert small.drive().stop_reason is StopReason.ROLLED_BACK
-    assert len(small.change.sent) == 1
-    assert small.change.undone == [""]
+        says(two_steps, kind)()
+    assert two_steps.drive().stop_reason is StopReason.ROLLED_BACK
+    assert len(two_steps.change.sent) == 1
+    assert two_steps.change.undone == [""]
 
 
-def test_a_pause_outlasts_a_step_that_fails_meanwhile(small):
-    small.approve()
-    small.change.seen.append(block("G2", "not seen yet"))
-    small.change.at_start.append(says(small, "pause"))
-    first = small.drive()
+def test_a_pause_outlasts_a_step_that_fails_meanwhile(two_steps):
+    two_steps.approve()
+    two_steps.change.seen.append(block("G2", "not seen yet"))
+    two_steps.change.at_start.append(says(two_steps, "pause"))
+    first = two_steps.drive()
     assert (first.stop_reason, first.state.steps["change"].status) == (StopReason.PAUSED, S.FAILED)
-    small.change.seen.clear()
-    small.change.found.append(Present({}, "there it is"))
-    assert small.drive().state.paused
-    assert small.change.looks == small.change.looks[:1], "nothing begins in a pause"
-    says(small, "continue")()
-    assert small.drive().stop_reason is StopReason.DONE
+    two_steps.change.seen.clear()
+    two_steps.change.found.append(Present({}, "there it is"))
+    assert two_steps.drive().state.paused
+    assert two_steps.change.looks == two_steps.change.looks[:1], "nothing begins in a pause"
+    says(two_steps, "continue")()
+    assert two_steps.drive().stop_reason is StopReason.DONE
 
 
-def test_continue_of_a_run_that_is_not_paused_changes_nothing(small):
-    small.drive()
-    says(small, "continue")()
-    assert small.drive().stop_reason is StopReason.WAITING
-    assert R.RUN_CONTINUED not in small.kinds()
-    assert small.kinds().count(R.NOTE) == 1
+def test_continue_of_a_run_that_is_not_paused_changes_nothing(two_steps):
+    two_steps.drive()
+    says(two_steps, "continue")()
+    assert two_steps.drive().stop_reason is StopReason.WAITING
+    assert R.RUN_CONTINUED not in two_steps.kinds()
+    assert two_steps.kinds().count(R.NOTE) == 1
 
 
 @pytest.mark.parametrize("kind", ["rollback", "cancel"])
-def test_a_run_that_is_over_is_not_driven_again(small, kind):
-    small.drive()
-    says(small, kind)()
-    ended = small.drive()
+def test_a_run_that_is_over_is_not_driven_again(two_steps, kind):
+    two_steps.drive()
+    says(two_steps, kind)()
+    ended = two_steps.drive()
     assert ended.state.status.is_over
-    before = small.kinds()
-    says(small, "approve")()
-    again = small.drive()
-    assert (again.stop_reason, small.kinds()) == (ended.stop_reason, before)
-    assert small.change.sent == []
+    before = two_steps.kinds()
+    says(two_steps, "approve")()
+    again = two_steps.drive()
+    assert (again.stop_reason, two_steps.kinds()) == (ended.stop_reason, before)
+    assert two_steps.change.sent == []
 
 
-def test_the_next_process_lists_a_run_as_ended_whose_process_died_after_its_last_record(small):
-    small.approve()
-    assert small.drive().stop_reason is StopReason.DONE
-    lease = small.store.acquire(RUN, "the one that died")
-    small.store.set_status(lease, "waiting", None)
-    small.store.release(lease)
-    small.drive()
-    assert [row.status for row in small.store.runs()] == ["finished"]
+def test_the_next_process_lists_a_run_as_ended_whose_process_died_after_its_last_record(two_steps):
+    two_steps.approve()
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    lease = two_steps.store.acquire(RUN, "the one that died")
+    two_steps.store.set_status(lease, "waiting", None)
+    two_steps.store.release(lease)
+    two_steps.drive()
+    assert [row.status for row in two_steps.store.runs()] == ["finished"]
 
 
 # what is known of a request
 
 
-def unknown(small: TwoStepRun) -> DriverOutcome:
-    small.approve()
-    small.change.answers.append(LOST)
-    outcome = small.drive()
+def unknown(two_steps: TwoStepRun) -> DriverOutcome:
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    outcome = two_steps.drive()
     assert outcome.stop_reason is StopReason.UNKNOWN
     return outcome
 
 
-def test_an_unknown_outcome_offers_no_command_that_rests_on_outdated_checks(small, monkeypatch):
+def test_an_unknown_outcome_offers_no_command_that_rests_on_outdated_checks(two_steps, monkeypatch):
     async def checked_target(*_: object) -> dict[str, str]:
         return {"id": "orders"}
 
@@ -192,88 +193,88 @@ def test_an_unknown_outcome_offers_no_command_that_rests_on_outdated_checks(smal
 
     monkeypatch.setattr(Change, "before", checked_target)
     monkeypatch.setattr(Change, "manual", manual)
-    small.change.found.extend([Absent("not there"), *[Undecidable("it cannot be read")] * 3])
-    unknown(small)
-    bodies = {record.type: record.body for record in small.store.read(RUN)}
+    two_steps.change.found.extend([Absent("not there"), *[Undecidable("it cannot be read")] * 3])
+    unknown(two_steps)
+    bodies = {record.type: record.body for record in two_steps.store.read(RUN)}
     assert bodies[R.INTENT]["manual"] == "drop orders"
     assert bodies[R.OUTCOME_UNKNOWN]["error"]["manual"] == "list"
 
 
-def test_what_a_person_found_and_cannot_be_read_back_is_never_sent_again(small):
-    unknown(small)
-    small.change.seen.append(block("G2", "not seen yet"))
-    assert send_signal(small, "resolve", found=True).stop_reason is StopReason.FAILED
-    assert small.drive().stop_reason is StopReason.UNKNOWN, "absent is a doubt, not a licence"
-    assert R.DOUBT_RAISED in small.kinds()
-    assert len(small.change.sent) == 1
+def test_what_a_person_found_and_cannot_be_read_back_is_never_sent_again(two_steps):
+    unknown(two_steps)
+    two_steps.change.seen.append(block("G2", "not seen yet"))
+    assert send_signal(two_steps, "resolve", found=True).stop_reason is StopReason.FAILED
+    assert two_steps.drive().stop_reason is StopReason.UNKNOWN, "absent is a doubt, not a licence"
+    assert R.DOUBT_RAISED in two_steps.kinds()
+    assert len(two_steps.change.sent) == 1
 
 
-def test_what_a_person_found_and_cannot_be_read_back_is_not_left_out_either(small):
+def test_what_a_person_found_and_cannot_be_read_back_is_not_left_out_either(two_steps):
     """The word may be wrong and the request on its way: it would act behind what comes next."""
-    unknown(small)
-    small.change.seen.append(block("G2", "not seen yet"))
-    failed = send_signal(small, "resolve", found=True)
+    unknown(two_steps)
+    two_steps.change.seen.append(block("G2", "not seen yet"))
+    failed = send_signal(two_steps, "resolve", found=True)
     assert failed.state.steps["change"].effect is Effect.IN_FLIGHT
-    outcome = send_signal(small, "skip", reason="in a hurry")
+    outcome = send_signal(two_steps, "skip", reason="in a hurry")
     assert outcome.state.steps["change"].status is not S.SKIPPED
-    assert R.STEP_SKIPPED not in small.kinds()
+    assert R.STEP_SKIPPED not in two_steps.kinds()
 
 
-def test_what_a_person_found_and_is_read_back_is_at_work_no_more(small):
-    unknown(small)
-    done = send_signal(small, "resolve", found=True)
+def test_what_a_person_found_and_is_read_back_is_at_work_no_more(two_steps):
+    unknown(two_steps)
+    done = send_signal(two_steps, "resolve", found=True)
     assert done.stop_reason is StopReason.DONE
     assert done.state.steps["change"].effect is Effect.TOOK_EFFECT
 
 
-def test_what_was_marked_as_done_and_cannot_be_read_back_is_never_sent(small):
-    small.approve()
-    small.change.seen.append(block("G2", "not seen yet"))
-    shown = small.store.put_object(b"a transcript")
-    assert send_signal(small, "mark", evidence=shown).stop_reason is StopReason.FAILED
-    assert small.drive().stop_reason is StopReason.UNKNOWN
-    assert small.change.sent == []
-    outcome = send_signal(small, "mark", "operator:y", evidence=shown)
+def test_what_was_marked_as_done_and_cannot_be_read_back_is_never_sent(two_steps):
+    two_steps.approve()
+    two_steps.change.seen.append(block("G2", "not seen yet"))
+    shown = two_steps.store.put_object(b"a transcript")
+    assert send_signal(two_steps, "mark", evidence=shown).stop_reason is StopReason.FAILED
+    assert two_steps.drive().stop_reason is StopReason.UNKNOWN
+    assert two_steps.change.sent == []
+    outcome = send_signal(two_steps, "mark", "operator:y", evidence=shown)
     assert outcome.stop_reason is StopReason.DONE, "the second person's word counts there too"
 
 
-def test_after_a_person_said_absent_it_is_looked_at_before_it_is_sent(small):
-    unknown(small)
-    small.change.found.append(Present({}, "there it is, late"))
+def test_after_a_person_said_absent_it_is_looked_at_before_it_is_sent(two_steps):
+    unknown(two_steps)
+    two_steps.change.found.append(Present({}, "there it is, late"))
     assert (
-        send_signal(small, "resolve", found=False, reason="looked at ten").stop_reason
+        send_signal(two_steps, "resolve", found=False, reason="looked at ten").stop_reason
         is StopReason.DONE
     )
-    assert len(small.change.sent) == 1
+    assert len(two_steps.change.sent) == 1
 
 
-def test_a_person_who_looked_too_early_is_not_believed_before_the_quiet_period(small):
-    unknown(small)
-    opened = small.clock.at_ms
-    small.change.found.extend([Absent("not there"), Present({}, "there it is, late")])
+def test_a_person_who_looked_too_early_is_not_believed_before_the_quiet_period(two_steps):
+    unknown(two_steps)
+    opened = two_steps.clock.at_ms
+    two_steps.change.found.extend([Absent("not there"), Present({}, "there it is, late")])
     assert (
-        send_signal(small, "resolve", found=False, reason="looked at once").stop_reason
+        send_signal(two_steps, "resolve", found=False, reason="looked at once").stop_reason
         is StopReason.DONE
     )
-    assert len(small.change.sent) == 1
-    assert small.change.looks[-1] - opened >= SPEC.quiet_ms
+    assert len(two_steps.change.sent) == 1
+    assert two_steps.change.looks[-1] - opened >= SPEC.quiet_ms
 
 
-def test_a_look_that_cannot_tell_does_not_overrule_a_person_who_looked(small):
-    unknown(small)
-    small.change.found.extend([Undecidable("it cannot be told")] * 2)
+def test_a_look_that_cannot_tell_does_not_overrule_a_person_who_looked(two_steps):
+    unknown(two_steps)
+    two_steps.change.found.extend([Undecidable("it cannot be told")] * 2)
     assert (
-        send_signal(small, "resolve", found=False, reason="looked at ten").stop_reason
+        send_signal(two_steps, "resolve", found=False, reason="looked at ten").stop_reason
         is StopReason.DONE
     )
-    assert len(small.change.sent) == 2
+    assert len(two_steps.change.sent) == 2
 
 
-def refused_once(small: TwoStepRun, *, times: int = 1) -> None:
-    small.approve()
-    small.change.answers.extend([AzureError("400: no", status=400)] * times)
+def refused_once(two_steps: TwoStepRun, *, times: int = 1) -> None:
+    two_steps.approve()
+    two_steps.change.answers.extend([AzureError("400: no", status=400)] * times)
     for _ in range(times):
-        assert small.drive().stop_reason is StopReason.FAILED
+        assert two_steps.drive().stop_reason is StopReason.FAILED
 
 
 UNNAMED = pytest.mark.parametrize("repeat", [Repeat.NEVER, Repeat.FINDABLE])
@@ -284,97 +285,100 @@ UPLOADING = Operation(OperationKind.SD_UPLOAD, "https://x/pending")
 @pytest.mark.parametrize("times", [1, 2])
 @pytest.mark.parametrize("found", [Present({}, "it is"), InProgress(UPLOADING, "it is")])
 def test_what_the_service_refused_and_somebody_else_did_is_for_a_person(repeat, times, found):
-    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
-    refused_once(small, times=times)
-    small.change.found.append(found)
-    outcome = small.drive()
+    two_steps = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
+    refused_once(two_steps, times=times)
+    two_steps.change.found.append(found)
+    outcome = two_steps.drive()
     assert outcome.stop_reason is StopReason.REFUSED
     error = outcome.state.steps["change"].error
     assert "the service refused it, so someone else did it" in error["message"]
     assert "mark-done" in error["hint"]
-    assert len(small.change.sent) == times
+    assert len(two_steps.change.sent) == times
 
 
 @UNNAMED
 def test_what_counts_no_matter_who_did_it_ends_a_step_that_was_refused(repeat):
-    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
-    refused_once(small)
-    small.change.found.append(Present({}, "it is not needed any more", by_anyone=True))
-    assert small.drive().stop_reason is StopReason.DONE
-    assert len(small.change.sent) == 1
+    two_steps = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
+    refused_once(two_steps)
+    two_steps.change.found.append(Present({}, "it is not needed any more", by_anyone=True))
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert len(two_steps.change.sent) == 1
 
 
 @UNNAMED
 def test_what_was_refused_after_an_answer_was_lost_may_be_the_lost_ones_effect(repeat):
-    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
-    small.approve()
-    small.change.answers.extend([LOST, AzureError("409: it is active", status=409)])
-    first = small.drive()
+    two_steps = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
+    two_steps.approve()
+    two_steps.change.answers.extend([LOST, AzureError("409: it is active", status=409)])
+    first = two_steps.drive()
     if first.stop_reason is StopReason.UNKNOWN:
         seq = first.state.steps["change"].unknown_seq
-        first = send_signal(small, "resolve", found=False, unknown_seq=seq)
+        first = send_signal(two_steps, "resolve", found=False, unknown_seq=seq)
     assert first.stop_reason is StopReason.FAILED
-    assert len(small.change.sent) == 2
-    small.change.found.append(Present({}, "there it is, late"))
-    assert small.drive().stop_reason is StopReason.DONE
-    assert len(small.change.sent) == 2
+    assert len(two_steps.change.sent) == 2
+    two_steps.change.found.append(Present({}, "there it is, late"))
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert len(two_steps.change.sent) == 2
 
 
 @pytest.mark.parametrize("repeat", [Repeat.BY_NAME, Repeat.HARMLESS])
 def test_what_has_a_name_of_ours_is_found_in_spite_of_a_refusal(repeat):
-    small = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
-    refused_once(small)
-    small.change.found.append(Present({}, "there it is"))
-    assert small.drive().stop_reason is StopReason.DONE
+    two_steps = TwoStepRun(Change(replace(SPEC, repeat=repeat)))
+    refused_once(two_steps)
+    two_steps.change.found.append(Present({}, "there it is"))
+    assert two_steps.drive().stop_reason is StopReason.DONE
 
 
-def test_a_word_about_an_earlier_request_says_nothing_of_the_last_one(small):
-    first = unknown(small).state.steps["change"].unknown_seq
-    small.change.answers.append(LOST)
+def test_a_word_about_an_earlier_request_says_nothing_of_the_last_one(two_steps):
+    first = unknown(two_steps).state.steps["change"].unknown_seq
+    two_steps.change.answers.append(LOST)
     assert (
-        send_signal(small, "resolve", found=False, unknown_seq=first).stop_reason
+        send_signal(two_steps, "resolve", found=False, unknown_seq=first).stop_reason
         is StopReason.UNKNOWN
     )
-    assert len(small.change.sent) == 2
+    assert len(two_steps.change.sent) == 2
     assert (
-        send_signal(small, "resolve", found=False, unknown_seq=first).stop_reason
+        send_signal(two_steps, "resolve", found=False, unknown_seq=first).stop_reason
         is StopReason.UNKNOWN
     )
-    assert len(small.change.sent) == 2, "the second person looked before the second request"
-    now = small.drive().state.steps["change"].unknown_seq
+    assert len(two_steps.change.sent) == 2, "the second person looked before the second request"
+    now = two_steps.drive().state.steps["change"].unknown_seq
     assert (
-        send_signal(small, "resolve", found=False, unknown_seq=now).stop_reason is StopReason.DONE
+        send_signal(two_steps, "resolve", found=False, unknown_seq=now).stop_reason
+        is StopReason.DONE
     )
 
 
-def test_what_is_found_at_the_first_look_needs_no_quiet_period(small):
-    small.approve()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent("not there"), Present({}, "there it is")])
-    assert small.drive().stop_reason is StopReason.DONE
-    looked, sent = small.change.looks[-1], small.change.sent[0]
+def test_what_is_found_at_the_first_look_needs_no_quiet_period(two_steps):
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent("not there"), Present({}, "there it is")])
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    looked, sent = two_steps.change.looks[-1], two_steps.change.sent[0]
     assert looked - sent < SPEC.quiet_ms
 
 
 @pytest.mark.parametrize("early", [Absent("not there"), Undecidable("it cannot be told")])
-def test_what_is_not_found_early_decides_nothing_yet(small, early):
-    small.approve()
-    small.change.answers.append(LOST)
+def test_what_is_not_found_early_decides_nothing_yet(two_steps, early):
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
     late = Present({}, "there it is, late")
-    small.change.found.extend([Absent("not there"), early, late])
-    assert small.drive().stop_reason is StopReason.DONE
-    assert small.change.looks[-1] - small.change.sent[0] >= SPEC.quiet_ms
-    assert len(small.change.sent) == 1
+    two_steps.change.found.extend([Absent("not there"), early, late])
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert two_steps.change.looks[-1] - two_steps.change.sent[0] >= SPEC.quiet_ms
+    assert len(two_steps.change.sent) == 1
 
 
-def test_the_quiet_period_begins_anew_with_each_process(small):
-    small.approve()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent("not there"), Absent("not there")])
-    small.meanwhile.clear()
-    outcome = small.drive()
+def test_the_quiet_period_begins_anew_with_each_process(two_steps):
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent("not there"), Absent("not there")])
+    two_steps.meanwhile.clear()
+    outcome = two_steps.drive()
     assert outcome.stop_reason is StopReason.UNKNOWN
-    counted = [at for at in small.change.looks if at >= small.change.sent[0] + SPEC.quiet_ms]
+    counted = [
+        at for at in two_steps.change.looks if at >= two_steps.change.sent[0] + SPEC.quiet_ms
+    ]
     assert len(counted) == 2
     assert counted[1] - counted[0] >= SPEC.look_gap_ms
 
@@ -389,15 +393,15 @@ class Silent:
 OPERATION = Operation(OperationKind.ARM, "https://management.azure.com/x", "/x")
 
 
-def test_what_may_still_be_at_work_is_not_left_out(small):
-    small.approve()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent("not there"), InProgress(OPERATION)])
-    small.operations = Silent()
-    outcome = small.drive()
+def test_what_may_still_be_at_work_is_not_left_out(two_steps):
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent("not there"), InProgress(OPERATION)])
+    two_steps.operations = Silent()
+    outcome = two_steps.drive()
     assert outcome.state.steps["change"].status is S.FAILED
-    send_signal(small, "skip", reason="in a hurry")
-    assert R.STEP_SKIPPED not in small.kinds()
+    send_signal(two_steps, "skip", reason="in a hurry")
+    assert R.STEP_SKIPPED not in two_steps.kinds()
 
 
 # children
@@ -411,11 +415,11 @@ def fan(runbook: str = FAN_OUT_RUNBOOK, child: str = CHILD_RUNBOOK) -> TwoStepRu
 
 
 def test_after_a_resume_a_child_that_had_failed_waits_for_the_others():
-    small = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1"))
-    small.change.answers.append(AzureError("400: no", status=400))
-    assert small.drive().stop_reason is StopReason.FAILED
-    assert small.drive().stop_reason is StopReason.DONE
-    assert small.change.runs == ["/each/a", "/each/b", "/each/c", "/each/a"]
+    two_steps = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", "parallel: 1"))
+    two_steps.change.answers.append(AzureError("400: no", status=400))
+    assert two_steps.drive().stop_reason is StopReason.FAILED
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert two_steps.change.runs == ["/each/a", "/each/b", "/each/c", "/each/a"]
 
 
 @pytest.mark.parametrize(("parallel", "catches_up"), [(1, True), (2, False)])
@@ -425,19 +429,19 @@ def test_the_clock_catches_up_at_a_childs_gate_where_nothing_else_is_under_way(
     asks = CHILD_RUNBOOK.replace(
         "steps:\n", "steps:\n  - {id: ask, gate: {approvals: 1, ask: really}}\n"
     )
-    small = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", f"parallel: {parallel}"), asks)
-    world, looks, rests = small.world, [], []
+    two_steps = fan(FAN_OUT_RUNBOOK.replace("parallel: 2", f"parallel: {parallel}"), asks)
+    world, looks, rests = two_steps.world, [], []
 
     def peek(run: str) -> list[Any]:
         looks.append(run)
         if len(looks) > 200:
-            small.stop.set()
+            two_steps.stop.set()
         return []
 
-    monkeypatch.setattr(small.store, "peek_signals", peek)
+    monkeypatch.setattr(two_steps.store, "peek_signals", peek)
     waiting = {"waits_for_people": True, "inbox_ms": 0, "on_idle": lambda: rests.append(1)}
-    monkeypatch.setattr(small, "world", lambda: replace(world(), **waiting))
-    small.drive()
+    monkeypatch.setattr(two_steps, "world", lambda: replace(world(), **waiting))
+    two_steps.drive()
     assert bool(rests) is catches_up
 
 
@@ -543,25 +547,25 @@ def test_a_rollback_takes_the_open_children_with_it_and_sends_nothing_new():
     assert family.change.undone == ["/each/a"], "what finished is not undone"
 
 
-def test_a_rollback_waits_until_what_was_answered_can_be_seen(small):
+def test_a_rollback_waits_until_what_was_answered_can_be_seen(two_steps):
     """An answer that says "done" comes before its effect can be read."""
-    small.approve()
-    small.change.at_start.append(says(small, "rollback"))
-    assert small.drive().stop_reason is StopReason.ROLLED_BACK
-    assert small.change.undone == [""]
-    assert small.change.undone_at[0] - small.change.sent[0] >= SPEC.quiet_ms
+    two_steps.approve()
+    two_steps.change.at_start.append(says(two_steps, "rollback"))
+    assert two_steps.drive().stop_reason is StopReason.ROLLED_BACK
+    assert two_steps.change.undone == [""]
+    assert two_steps.change.undone_at[0] - two_steps.change.sent[0] >= SPEC.quiet_ms
 
 
-def test_a_rollback_waits_for_what_is_in_the_air(small):
-    small.approve()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent(""), Absent(""), Present({}, "there it is, late")])
-    small.change.at_start.append(says(small, "rollback"))
-    assert small.drive().stop_reason is StopReason.ROLLED_BACK
-    looked = small.change.looks[-1]
-    assert looked - small.change.sent[0] >= SPEC.quiet_ms
-    assert small.change.undone == [""]
-    assert len(small.change.sent) == 1
+def test_a_rollback_waits_for_what_is_in_the_air(two_steps):
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent(""), Absent(""), Present({}, "there it is, late")])
+    two_steps.change.at_start.append(says(two_steps, "rollback"))
+    assert two_steps.drive().stop_reason is StopReason.ROLLED_BACK
+    looked = two_steps.change.looks[-1]
+    assert looked - two_steps.change.sent[0] >= SPEC.quiet_ms
+    assert two_steps.change.undone == [""]
+    assert len(two_steps.change.sent) == 1
 
 
 PLACED = CHILD_RUNBOOK.replace(
@@ -639,18 +643,18 @@ def test_a_rollback_takes_a_child_that_came_to_rest_in_the_same_process():
     assert family.change.undone == ["/each/a"]
 
 
-def test_a_rollback_does_not_begin_while_what_was_sent_may_be_at_work(small):
-    small.approve()
-    small.operations = Silent()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent("not there"), InProgress(OPERATION)])
-    assert small.drive().state.steps["change"].status is S.FAILED
-    outcome = send_signal(small, "rollback", reason="wrong backup")
+def test_a_rollback_does_not_begin_while_what_was_sent_may_be_at_work(two_steps):
+    two_steps.approve()
+    two_steps.operations = Silent()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent("not there"), InProgress(OPERATION)])
+    assert two_steps.drive().state.steps["change"].status is S.FAILED
+    outcome = send_signal(two_steps, "rollback", reason="wrong backup")
     assert outcome.stop_reason is StopReason.UNKNOWN, "it is looked for, and a person must say"
-    assert small.change.undone == []
-    small.change.found.extend([Absent("")] * 2)
-    assert send_signal(small, "resolve", found=False).stop_reason is StopReason.ROLLED_BACK
-    assert small.change.undone == [""]
+    assert two_steps.change.undone == []
+    two_steps.change.found.extend([Absent("")] * 2)
+    assert send_signal(two_steps, "resolve", found=False).stop_reason is StopReason.ROLLED_BACK
+    assert two_steps.change.undone == [""]
 
 
 def test_nothing_is_undone_in_a_child_when_the_root_was_paused_meanwhile():
@@ -661,17 +665,17 @@ def test_nothing_is_undone_in_a_child_when_the_root_was_paused_meanwhile():
     assert family.change.undone == []
 
 
-def test_a_look_of_an_earlier_process_is_no_look(small):
-    small.change = Change(replace(SPEC, repeat=Repeat.BY_NAME))
-    small.approve()
-    small.change.answers.append(LOST)
-    small.dies_at = R.PROBE_ABSENT, 1 + 2  # behind the second look in the doubt
+def test_a_look_of_an_earlier_process_is_no_look(two_steps):
+    two_steps.change = Change(replace(SPEC, repeat=Repeat.BY_NAME))
+    two_steps.approve()
+    two_steps.change.answers.append(LOST)
+    two_steps.dies_at = R.PROBE_ABSENT, 1 + 2  # behind the second look in the doubt
     with pytest.raises(StoreFailed):
-        small.drive()
-    small.dies_at = None
-    small.change.found.append(Present({}, "there it is, late"))
-    assert small.drive().stop_reason is StopReason.DONE
-    assert len(small.change.sent) == 1
+        two_steps.drive()
+    two_steps.dies_at = None
+    two_steps.change.found.append(Present({}, "there it is, late"))
+    assert two_steps.drive().stop_reason is StopReason.DONE
+    assert len(two_steps.change.sent) == 1
 
 
 def test_a_child_that_is_open_goes_on_beside_one_that_was_cancelled():
@@ -695,13 +699,13 @@ def test_a_cancel_ends_the_children_that_nobody_drives():
     assert last is R.RUN_CANCELLED
 
 
-def test_what_was_marked_as_done_may_still_be_at_work(small):
-    small.approve()
-    small.operations = Silent()
-    small.change.answers.append(LOST)
-    small.change.found.extend([Absent("not there"), InProgress(OPERATION)])
-    small.drive()
-    small.change.seen.append(block("G2", "not seen yet"))
-    send_signal(small, "mark", evidence=small.store.put_object(b"a transcript"))
-    send_signal(small, "skip", reason="in a hurry")
-    assert R.STEP_SKIPPED not in small.kinds()
+def test_what_was_marked_as_done_may_still_be_at_work(two_steps):
+    two_steps.approve()
+    two_steps.operations = Silent()
+    two_steps.change.answers.append(LOST)
+    two_steps.change.found.extend([Absent("not there"), InProgress(OPERATION)])
+    two_steps.drive()
+    two_steps.change.seen.append(block("G2", "not seen yet"))
+    send_signal(two_steps, "mark", evidence=two_steps.store.put_object(b"a transcript"))
+    send_signal(two_steps, "skip", reason="in a hurry")
+    assert R.STEP_SKIPPED not in two_steps.kinds()

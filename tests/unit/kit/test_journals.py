@@ -49,7 +49,7 @@ def open_runs(kit):
 
 
 @pytest.fixture
-def it(tmp_path, monkeypatch):
+def copied_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     site = kits.Site(tmp_path, kits.with_person(kits.first_content(), "otto", "operator"))
     for name in ("olga", "otto"):
@@ -64,187 +64,212 @@ def it(tmp_path, monkeypatch):
         )
 
 
-def take_over(it):
-    with it.site.open("otto", words=it.site.words) as kit:
+def take_over(copied_run):
+    with copied_run.site.open("otto", words=copied_run.site.words) as kit:
         import_from_kit(kit, open_runs(kit)[0], "lost", ACCESS)
-    return it.stack.enter_context(kit.home.open())
+    return copied_run.stack.enter_context(kit.home.open())
 
 
-def opened(it, outputs=None):
-    found = with_kit.RunKit(it.kit.home, it.store, it.place.world.plan, ACCESS, SILENT)
-    start = found.open(it.stack, SignIn(), Start(), outputs or Outputs())
+def opened(copied_run, outputs=None):
+    found = with_kit.RunKit(
+        copied_run.kit.home, copied_run.store, copied_run.place.world.plan, ACCESS, SILENT
+    )
+    start = found.open(copied_run.stack, SignIn(), Start(), outputs or Outputs())
     found.unlock(start)
     return found, start
 
 
-def test_the_next_process_copies_only_the_new_records(it):
-    it.copy.update()
-    before = set(it.site.root.rglob("*.zip"))
-    it.place.chain.append(R.NOTE, {"why": "new"})
-    KitCopy(it.kit, it.store, it.run, kits.signer("olga")).update()
-    (file,) = set(it.site.root.rglob("*.zip")) - before
+def test_the_next_process_copies_only_the_new_records(copied_run):
+    copied_run.copy.update()
+    before = set(copied_run.site.root.rglob("*.zip"))
+    copied_run.place.chain.append(R.NOTE, {"why": "new"})
+    KitCopy(copied_run.kit, copied_run.store, copied_run.run, kits.signer("olga")).update()
+    (file,) = set(copied_run.site.root.rglob("*.zip")) - before
     with ZipFile(file) as part:
-        assert [part.read(name) for name in part.namelist()] == [*it.store.lines(it.run)][-1:]
+        assert [part.read(name) for name in part.namelist()] == [
+            *copied_run.store.lines(copied_run.run)
+        ][-1:]
 
 
-def test_the_copy_catches_up_after_an_outage_and_then_notices_a_take_over(it, tmp_path):
-    it.copy.update()
-    away = it.site.root.rename(tmp_path / "away")
-    it.place.chain.append(R.NOTE, {"why": "new"})
+def test_the_copy_catches_up_after_an_outage_and_then_notices_a_take_over(copied_run, tmp_path):
+    copied_run.copy.update()
+    away = copied_run.site.root.rename(tmp_path / "away")
+    copied_run.place.chain.append(R.NOTE, {"why": "new"})
     with pytest.raises(StoreFailed):
-        it.copy.update()
-    away.rename(it.site.root)
-    it.copy.update()
-    assert [*take_over(it).lines(it.run)][:-1] == [*it.store.lines(it.run)]
+        copied_run.copy.update()
+    away.rename(copied_run.site.root)
+    copied_run.copy.update()
+    assert [*take_over(copied_run).lines(copied_run.run)][:-1] == [
+        *copied_run.store.lines(copied_run.run)
+    ]
     with pytest.raises(HandedOver):
-        it.copy.update()
+        copied_run.copy.update()
 
 
-def test_a_run_that_was_taken_over_is_not_open_on_the_old_machine_and_cannot_be_cancelled(it):
-    it.copy.update()
-    it.place.chain.release()
-    notice_take_overs(it.kit)
-    refuse_if_taken_over(it.kit.home, it.store, it.run)
-    assert is_open_here(it.store, it.run)
-    take_over(it)
-    head = it.store.head(it.run)
-    notice_take_overs(it.kit)
-    assert (is_open_here(it.store, it.run), it.store.head(it.run)) == (False, head)
-    view = read_run(it.store, it.run)
+def test_a_run_that_was_taken_over_is_not_open_on_the_old_machine_and_cannot_be_cancelled(
+    copied_run,
+):
+    copied_run.copy.update()
+    copied_run.place.chain.release()
+    notice_take_overs(copied_run.kit)
+    refuse_if_taken_over(copied_run.kit.home, copied_run.store, copied_run.run)
+    assert is_open_here(copied_run.store, copied_run.run)
+    take_over(copied_run)
+    head = copied_run.store.head(copied_run.run)
+    notice_take_overs(copied_run.kit)
+    assert (
+        is_open_here(copied_run.store, copied_run.run),
+        copied_run.store.head(copied_run.run),
+    ) == (False, head)
+    view = read_run(copied_run.store, copied_run.run)
     assert (view.is_taken_over, describe_needed(view)) == (True, [])
     with pytest.raises(HandedOver):
-        refuse_if_taken_over(it.kit.home, it.store, it.run)
+        refuse_if_taken_over(copied_run.kit.home, copied_run.store, copied_run.run)
 
 
-def test_an_edited_copy_is_refused_by_name(it):
-    it.copy.update()
-    (file,) = it.site.root.rglob("*.zip")
+def test_an_edited_copy_is_refused_by_name(copied_run):
+    copied_run.copy.update()
+    (file,) = copied_run.site.root.rglob("*.zip")
     file.write_bytes(file.read_bytes() + b" ")
     with pytest.raises(KitRefused, match=file.name):
-        take_over(it)
-    it.place.chain.append(R.NOTE, {"why": "new"})
-    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
-    assert take_over(it).exists(it.run)
+        take_over(copied_run)
+    copied_run.place.chain.append(R.NOTE, {"why": "new"})
+    copy_to_kit(copied_run.kit.home, copied_run.store, copied_run.run, ACCESS, SILENT)
+    assert take_over(copied_run).exists(copied_run.run)
 
 
-def test_the_daily_job_cannot_sign_a_copy(it):
-    KitCopy(it.kit, it.store, it.run, kits.signer("job")).update()
-    assert open_runs(it.kit) == []
+def test_the_daily_job_cannot_sign_a_copy(copied_run):
+    KitCopy(copied_run.kit, copied_run.store, copied_run.run, kits.signer("job")).update()
+    assert open_runs(copied_run.kit) == []
 
 
-def test_a_run_with_other_approvers_is_refused(it):
-    run = GatedRun(Person("eve", "other"), store=it.store, role="other").chain.run
-    KitCopy(it.kit, it.store, run, kits.signer("olga")).update()
+def test_a_run_with_other_approvers_is_refused(copied_run):
+    run = GatedRun(Person("eve", "other"), store=copied_run.store, role="other").chain.run
+    KitCopy(copied_run.kit, copied_run.store, run, kits.signer("olga")).update()
     with pytest.raises(KitRefused, match="approvers"):
-        take_over(it)
+        take_over(copied_run)
 
 
-def test_a_plan_cannot_be_started_again_on_another_machine(it):
-    it.copy.update()
-    with it.site.home("otto").open() as empty, pytest.raises(JournalError):
-        KitCopy(it.kit, empty, it.run, None).check()
+def test_a_plan_cannot_be_started_again_on_another_machine(copied_run):
+    copied_run.copy.update()
+    with copied_run.site.home("otto").open() as empty, pytest.raises(JournalError):
+        KitCopy(copied_run.kit, empty, copied_run.run, None).check()
 
 
-def test_a_cancelled_run_is_no_longer_open_once_it_is_copied(it):
-    it.copy.update()
-    it.place.chain.append(R.RUN_CANCELLED, {"reason": "no"})
-    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
-    assert open_runs(it.kit) == []
+def test_a_cancelled_run_is_no_longer_open_once_it_is_copied(copied_run):
+    copied_run.copy.update()
+    copied_run.place.chain.append(R.RUN_CANCELLED, {"reason": "no"})
+    copy_to_kit(copied_run.kit.home, copied_run.store, copied_run.run, ACCESS, SILENT)
+    assert open_runs(copied_run.kit) == []
 
 
-def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(it, tmp_path):
+def test_a_broken_configuration_stops_only_a_new_run_whose_plan_names_no_kit(copied_run, tmp_path):
     (tmp_path / "drengine.yaml").write_text("{")
-    assert opened(it)[0].kit.id == it.kit.id
-    it.place = GatedRun(role="other")
+    assert opened(copied_run)[0].kit.id == copied_run.kit.id
+    copied_run.place = GatedRun(role="other")
     with pytest.raises(DrError) as refused:
-        opened(it)
+        opened(copied_run)
     assert "--approvers" in refused.value.hint
 
 
-def test_a_missing_secret_of_a_notification_is_only_noted(it):
+def test_a_missing_secret_of_a_notification_is_only_noted(copied_run):
     address = {"webhook": "http://127.0.0.1:9/", "secret": "env:NOT_SET"}
-    it.site.sign_config(notify=(address,))
-    it.place = GatedRun(role="other")
-    found, start = opened(it)
+    copied_run.site.sign_config(notify=(address,))
+    copied_run.place = GatedRun(role="other")
+    found, start = opened(copied_run)
     assert start.approvers.is_dir()
-    assert stored_addresses(it.store, it.place.chain.run) == [address]
+    assert stored_addresses(copied_run.store, copied_run.place.chain.run) == [address]
     assert "NOT_SET" in next(found.notes())
 
 
-def test_a_request_does_not_wait_for_a_hanging_kit(it, monkeypatch):
-    found, back = opened(it)[0], Event()
+def test_a_request_does_not_wait_for_a_hanging_kit(copied_run, monkeypatch):
+    found, back = opened(copied_run)[0], Event()
     monkeypatch.setattr(with_kit, "_WAIT_SECONDS", 0.01)
     monkeypatch.setattr(found.kit.storage, "create", lambda *_: back.wait())
     with found.copying(lambda: False, no_copy=False):
-        found.follow(None, SimpleNamespace(run=it.run, seq=0, type=R.INTENT))
-        asyncio.run(found.wait_until_copied(it.place.chain.state))
+        found.follow(None, SimpleNamespace(run=copied_run.run, seq=0, type=R.INTENT))
+        asyncio.run(found.wait_until_copied(copied_run.place.chain.state))
         assert len([*found.notes()]) == 1
         back.set()
 
 
-def retire(it, name, **how):
-    now_ms = it.kit.home.clock().now_ms()
-    it.site.change(lambda old: replace(old, people=remove(old.people, name, now_ms, **how)))
-    it.kit.chain = it.site.chain
+def retire(copied_run, name, **how):
+    now_ms = copied_run.kit.home.clock().now_ms()
+    copied_run.site.change(lambda old: replace(old, people=remove(old.people, name, now_ms, **how)))
+    copied_run.kit.chain = copied_run.site.chain
 
 
 @pytest.mark.parametrize(("stolen", "doubts"), [(False, [1]), (True, [])])
-def test_a_copy_outlives_its_key_with_a_warning_unless_that_was_stolen(it, stolen, doubts):
-    KitCopy(it.kit, it.store, it.run, kits.signer("otto")).update()
-    retire(it, "otto", is_compromised=stolen)
-    assert [len([*retired_key_warnings(it.kit, head)]) for head in open_runs(it.kit)] == doubts
-    it.copy.update()
-    assert ([head.by for head in open_runs(it.kit)], it.kit.skipped) == (["olga"], {})
+def test_a_copy_outlives_its_key_with_a_warning_unless_that_was_stolen(copied_run, stolen, doubts):
+    KitCopy(copied_run.kit, copied_run.store, copied_run.run, kits.signer("otto")).update()
+    retire(copied_run, "otto", is_compromised=stolen)
+    assert [
+        len([*retired_key_warnings(copied_run.kit, head)]) for head in open_runs(copied_run.kit)
+    ] == doubts
+    copied_run.copy.update()
+    assert ([head.by for head in open_runs(copied_run.kit)], copied_run.kit.skipped) == (
+        ["olga"],
+        {},
+    )
 
 
-def test_a_retired_key_neither_outranks_nor_stops_a_current_one(it):
-    it.copy.update()
-    take_over(it)
-    retire(it, "otto")
-    it.copy.update()
-    (head,) = open_runs(it.kit)
+def test_a_retired_key_neither_outranks_nor_stops_a_current_one(copied_run):
+    copied_run.copy.update()
+    take_over(copied_run)
+    retire(copied_run, "otto")
+    copied_run.copy.update()
+    (head,) = open_runs(copied_run.kit)
     assert head.by == "olga"
-    assert "otto" in next(retired_key_warnings(it.kit, head))
+    assert "otto" in next(retired_key_warnings(copied_run.kit, head))
 
 
-def test_whoever_resumes_a_run_has_started_it_also_under_an_edited_name(it):
-    save_identity(it.kit.home, Identity("nobody", "p256", "", kits.public_key("olga").public))
-    opened(it)
-    assert read_run(it.store, it.run).submitted_by == {"driver:olga", "driver:nobody"}
+def test_whoever_resumes_a_run_has_started_it_also_under_an_edited_name(copied_run):
+    save_identity(
+        copied_run.kit.home, Identity("nobody", "p256", "", kits.public_key("olga").public)
+    )
+    opened(copied_run)
+    assert read_run(copied_run.store, copied_run.run).submitted_by == {
+        "driver:olga",
+        "driver:nobody",
+    }
 
 
-def test_whoever_takes_a_run_over_has_started_it(it):
-    it.copy.update()
-    assert read_run(take_over(it), it.run).submitted_by == {"driver:otto"}
+def test_whoever_takes_a_run_over_has_started_it(copied_run):
+    copied_run.copy.update()
+    assert read_run(take_over(copied_run), copied_run.run).submitted_by == {"driver:otto"}
 
 
-def test_whoever_signs_the_copy_of_an_open_run_has_started_it(it):
-    it.store.put_document(it.run, "plan", it.place.world.plan.to_json())
-    copy_to_kit(it.kit.home, it.store, it.run, ACCESS, SILENT)
-    assert read_run(it.store, it.run).submitted_by == {"driver:olga"}
+def test_whoever_signs_the_copy_of_an_open_run_has_started_it(copied_run):
+    copied_run.store.put_document(copied_run.run, "plan", copied_run.place.world.plan.to_json())
+    copy_to_kit(copied_run.kit.home, copied_run.store, copied_run.run, ACCESS, SILENT)
+    assert read_run(copied_run.store, copied_run.run).submitted_by == {"driver:olga"}
 
 
-def test_a_plan_from_before_a_revocation_starts_with_a_note(it):
-    planned = replace(it.place.world.plan, summary={"kit": {"id": it.kit.id, "version": 1}})
-    it.site.change(lambda old: replace(old, people=remove(old.people, "otto", 1)))
-    access = replace(ACCESS, options=KitOptions(address=it.site.address))
-    run_kit = with_kit.RunKit(it.kit.home, it.store, planned, access, SILENT)
-    run_kit.open(it.stack, SignIn(), Start(), Outputs())
+def test_a_plan_from_before_a_revocation_starts_with_a_note(copied_run):
+    planned = replace(
+        copied_run.place.world.plan, summary={"kit": {"id": copied_run.kit.id, "version": 1}}
+    )
+    copied_run.site.change(lambda old: replace(old, people=remove(old.people, "otto", 1)))
+    access = replace(ACCESS, options=KitOptions(address=copied_run.site.address))
+    run_kit = with_kit.RunKit(copied_run.kit.home, copied_run.store, planned, access, SILENT)
+    run_kit.open(copied_run.stack, SignIn(), Start(), Outputs())
     assert ["otto lost a key in version 2" in note for note in run_kit.notes()] == [True]
 
 
-def test_a_refused_plan_starts_after_the_people_have_changed(it):
-    world = it.place.world
+def test_a_refused_plan_starts_after_the_people_have_changed(copied_run):
+    world = copied_run.place.world
     env = replace(world, plan=replace(world.plan, created_at="2026-11-22T09:59:00.000Z"))
 
     def start():
-        given = Start(kit_version=it.site.chain[-1])
-        create_or_reserve(it.kit.home, env, SignIn(), given, SILENT, may_create=True)
+        given = Start(kit_version=copied_run.site.chain[-1])
+        create_or_reserve(copied_run.kit.home, env, SignIn(), given, SILENT, may_create=True)
 
-    it.store.claim(it.run, reserved_targets(world.plan, world.load, world.registry.actions))
+    copied_run.store.claim(
+        copied_run.run, reserved_targets(world.plan, world.load, world.registry.actions)
+    )
     with pytest.raises(Locked):
         start()
-    it.site.change(lambda old: kits.with_person(old, "ines", "commander"))
-    it.store.release_claims(it.run)
+    copied_run.site.change(lambda old: kits.with_person(old, "ines", "commander"))
+    copied_run.store.release_claims(copied_run.run)
     start()
-    assert [version.number for version in versions_of(it.store, env.plan.run_id)] == [2]
+    assert [version.number for version in versions_of(copied_run.store, env.plan.run_id)] == [2]

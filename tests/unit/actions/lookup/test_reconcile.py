@@ -406,11 +406,11 @@ BY_JOB_OR_HARMLESS = {
         ("key.record_use", "key.disable_on_standbys", "key.unlink_standbys"),
         "they need tags, backups or a standby: `test_key_in_use` has their worlds",
     ),
-    "resources.put_back": "it reads other resources: `test_put_back` has its worlds",
+    "resources.put_back": "it reads other resources: `test_restore_resources` has its worlds",
     "readiness.check_backup": "found by its recorded job; a second check changes nothing",
     **dict.fromkeys(
         ("hsm.delete_copy", "hsm.purge_copy", "backup.delete_copy"),
-        "they need more of the journal: `test_remove_copy` has their worlds",
+        "they need more of the journal: `test_delete_copy` has their worlds",
     ),
     "sql.restore_access": "it needs what the run read first: `test_restore_access` has its worlds",
     **dict.fromkeys(
@@ -419,7 +419,7 @@ BY_JOB_OR_HARMLESS = {
     ),
     **dict.fromkeys(
         ("living.backup", "living.check_backup", "living.restore"),
-        "they look as the actions for the target do, at an HSM without a tag: `test_living`",
+        "they look as the actions for the target do, at an HSM without a tag: `test_restore_in_place`",
     ),
     **dict.fromkeys(
         ("standby.backup", "standby.check_backup", "standby.refresh", "standby.go_back"),

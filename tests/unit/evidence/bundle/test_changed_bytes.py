@@ -4,7 +4,7 @@ Every file, every class of byte in it (digits, letters, quotes, brackets, white 
 is not ASCII, the first and the last byte) and every way to change it (another bit, another
 byte of its class, one gone, one more, two in the other order) is one case. The suite takes a
 seeded sample; `DRENGINE_BYTES=all` takes every case. What a bundle keeps outside the seal
-(`stamps.json`, time stamps) is not among these: see `test_evidence_stamps`.
+(`stamps.json`, time stamps) is not among these: see `test_timestamps`.
 """
 
 from __future__ import annotations

@@ -120,13 +120,13 @@ def test_a_consumer_that_people_switch_changes_no_verdict_and_is_named_first(run
     assert all("disk encryption set dcdisks" in sentence for sentence in first_sentences(it))
 
 
-def counted(*without_key):
+def search_of_three(*without_key):
     """Return the evidence of a search that counts three consumers."""
     return NO_ONE | {"without_key": [*without_key], "with_key": 3 - len(without_key), "total": 3}
 
 
 def test_every_result_begins_with_the_number_of_consumers_that_have_their_key(run):
-    it = run(users=counted(DISKS | {"why": "it is stranded", "advice": "use the old name"}))
+    it = run(users=search_of_three(DISKS | {"why": "it is stranded", "advice": "use the old name"}))
     count = "2 of 3 consumers have their key."
     assert (it.ended.lines()[0], it.ended.outcome[0], it.page["head"].why[0]) == (count,) * 3
     for page in (render(it.facts) for render in (render_html, render_executive, render_markdown)):
@@ -136,9 +136,9 @@ def test_every_result_begins_with_the_number_of_consumers_that_have_their_key(ru
 @pytest.mark.parametrize(
     ("users", "reached"),
     [
-        (counted(), Reached.MET),
-        (counted(DISKS), Reached.NOT_YET),
-        (counted(DISKS | {"has_key": "unknown"}), Reached.NOT_KNOWN),
+        (search_of_three(), Reached.MET),
+        (search_of_three(DISKS), Reached.NOT_YET),
+        (search_of_three(DISKS | {"has_key": "unknown"}), Reached.NOT_KNOWN),
         (NO_ONE | {"without_key": [DISKS]}, Reached.MET),
     ],
     ids=["all have it", "one lacks it", "one may lack it", "sealed by an earlier release"],
@@ -153,11 +153,11 @@ def test_the_objective_is_met_only_if_every_consumer_has_its_key(run, users, rea
 
 
 def test_a_consumer_that_the_run_switched_must_be_known_to_have_its_key(run):
-    it = run(users=counted(DISKS | {"has_key": "unknown", "to_switch": True}))
+    it = run(users=search_of_three(DISKS | {"has_key": "unknown", "to_switch": True}))
     assert it.facts.verdict is Verdict.NOT_RECOVERED
 
 
-@pytest.mark.parametrize(("users", "last_step"), [(counted(), 2), (NO_ONE, 1)])
+@pytest.mark.parametrize(("users", "last_step"), [(search_of_three(), 2), (NO_ONE, 1)])
 def test_the_recovery_time_runs_until_the_last_consumer_unless_a_release_sealed_it(
     run, users, last_step
 ):
