@@ -530,10 +530,10 @@ class _Stage:
             VerificationError: no facts can be computed from the bundle. Other problems are
                 returned.
         """
-        from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - with urllib
-        from drengine.evidence.bundle.timestamps import stored_checkpoints  # noqa: PLC0415 - slow to load
+        from drengine.evidence.bundle.seal import SealRequest, seal  # noqa: PLC0415 - slow to load
+        from drengine.evidence.bundle.timestamps import stored_checkpoints  # noqa: PLC0415 - with urllib
         from drengine.evidence.bundle.verify_bundle import verify_bundle  # noqa: PLC0415 - as above
-        from drengine.runs.reports.report import actions_document  # noqa: PLC0415 - as above
+        from drengine.runs.reports.report import actions_document  # noqa: PLC0415 - slow to load
 
         with self._runs.open() as store:
             signer = key_signer(self._cast.sealing)

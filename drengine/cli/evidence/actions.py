@@ -55,7 +55,7 @@ def _open_tasks(
     kit doesn't store, the `kit` options are ignored.
     """
     from drengine.cli.runs.kit_access import kit_access  # noqa: PLC0415 - not for --help
-    from drengine.cli.terminal import Terminal  # noqa: PLC0415 - loads the kit
+    from drengine.cli.terminal import Terminal  # noqa: PLC0415 - not for --help
     from drengine.recover.incident.task_list import open_task_list  # noqa: PLC0415 - loads the evidence
     from drengine.runs.reports.corrective_actions import is_task_name  # noqa: PLC0415 - as above
 

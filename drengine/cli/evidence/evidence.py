@@ -102,9 +102,9 @@ def seal_command(
     """
     if bool(without) != bool((reason or "").strip()):
         raise click.UsageError("--without DIGEST and --reason TEXT go together.")
-    from drengine.engine.trust.signatures import key_signer  # noqa: PLC0415 - loads the evidence
+    from drengine.engine.trust.signatures import key_signer  # noqa: PLC0415 - loads cryptography
     from drengine.kit.sealer import warn_unless_sealer  # noqa: PLC0415 - as above
-    from drengine.runs.reports.seal import SealOptions, seal  # noqa: PLC0415 - as above
+    from drengine.runs.reports.seal import SealOptions, seal  # noqa: PLC0415 - loads the evidence
 
     home = Home.from_environment()
     member = None
@@ -353,8 +353,8 @@ def archive_command(
     are verified, too; without it drengine only checks that files, journals and seal agree, not
     whose key sealed them.
     """
-    from drengine.common.addresses import azblob_address  # noqa: PLC0415 - loads Azure's libraries
-    from drengine.evidence.operations.archive import ArchiveRequest, archive  # noqa: PLC0415 - as above
+    from drengine.common.addresses import azblob_address  # noqa: PLC0415 - only for this command
+    from drengine.evidence.operations.archive import ArchiveRequest, archive  # noqa: PLC0415 - loads Azure's libraries
 
     address = azblob_address(address)
     request = ArchiveRequest(address=address, trust=trust, **given)
