@@ -67,8 +67,8 @@ def signers(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def verify_standalone(forging):
-    """Run the single file that ships in bundles: `alone(bundle, trust, *earlier)`."""
-    return forging.alone
+    """Run the single file that ships in bundles: `verify_standalone(bundle, trust, *earlier)`."""
+    return forging.verify_standalone
 
 
 @pytest.fixture(scope="session")

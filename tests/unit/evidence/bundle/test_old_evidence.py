@@ -33,7 +33,7 @@ time.time_ns = lambda: nanoseconds() + ahead * 10**9
 def officers(forging, tmp_path):
     """Approvers who decide in a role, and the folder that trusts them."""
 
-    class Officers(forging.Cast):
+    class Officers(forging.Signers):
         def sign(self, *about, **other):
             return super().sign(*about, **{"role": OFFICER, **other})
 

@@ -285,7 +285,7 @@ def test_an_insider_is_caught_up_to_the_last_stamp_by_both(stamped, forging, sig
     report = verify_bundle(forger.path, read_trust(trust))
     problems = "\n".join(str(problem) for problem in report.problems)
     assert f"names record {len(records) - 1} of {forger.run}" in problems, problems
-    alone = forging.alone(forger.path, trust)
+    alone = forging.verify_standalone(forger.path, trust)
     assert alone.returncode == 9
     assert "with another digest" in alone.stdout
 
@@ -293,7 +293,7 @@ def test_an_insider_is_caught_up_to_the_last_stamp_by_both(stamped, forging, sig
 def test_what_a_stamp_covers_needs_no_later_signature_for_both(stamped, forging):
     bundle, trust = stamped
     assert verify_bundle(bundle, read_trust(trust)).unanchored == ()
-    alone = forging.alone(bundle, trust)
+    alone = forging.verify_standalone(bundle, trust)
     assert alone.returncode == 0, alone.stdout
     assert "signature or time stamp covers" not in alone.stdout
 
@@ -405,7 +405,7 @@ def test_a_stamp_that_came_late_covers_nothing_and_says_so_by_both(
     assert len(report.unanchored) == 3
     (gap,) = [note for note in report.notes if "after the newest record" in note]
     assert gap.startswith("checkpoints/01.tsr was made 58m")
-    alone = forging.alone(bundle, trust)
+    alone = forging.verify_standalone(bundle, trust)
     assert alone.returncode == 0, alone.stdout
     assert "01.tsr was made 58 min after the newest record" in alone.stdout
     for span in report.unanchored:
@@ -438,7 +438,7 @@ def test_a_stamp_from_before_its_record_is_refused_by_both(signers, authority, t
     bundle, trust = stamped_at(tmp_path, now_ms() + 3_600_000, signers, authority)
     problems = "\n".join(map(str, verify_bundle(bundle, read_trust(trust)).problems))
     assert re.search(r"was stamped 1h01m before record \d+ of \S+ is said to be made", problems)
-    alone = forging.alone(bundle, trust)
+    alone = forging.verify_standalone(bundle, trust)
     assert alone.returncode == 9
     assert re.search(r"was stamped before record \d+ of \S+ is said to be made", alone.stdout)
 

@@ -132,7 +132,7 @@ def test_the_initiator_who_approves_is_a_deviation(store, collect_facts):
 @pytest.fixture
 def bob_is_root(forging, tmp_path):
     """Approvers of whom one has the account that begins the runs."""
-    return forging.Cast(tmp_path / "trust", {"bob": ("root",)}, ("security-officer",))
+    return forging.Signers(tmp_path / "trust", {"bob": ("root",)}, ("security-officer",))
 
 
 def begun_by_root(store, cast):
