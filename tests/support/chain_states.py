@@ -19,8 +19,8 @@ from support.access_readings import KID, healthy, role
 def reading_of(*states):
     """Return the reading for pairs of a consumer and its accidents, separated by blanks.
 
-    The accidents are `no-role`, `disabled`, `down`, `unreadable`, and `group`: an unknown principal
-    has the role in its place.
+    The accidents are `no-role`, `disabled`, `purged`, `down`, `unreadable`, and `group`: an unknown
+    principal has the role in its place.
     """
     usual = healthy()
     consumers, keys, roles = [], [], []
@@ -32,7 +32,8 @@ def reading_of(*states):
         consumers.append(ConsumerAccess(resource, unread, inaccessible=down))
         name, number = key_and_version(uri)
         version = replace(usual.keys[0].version, name=name, version=number)
-        keys.append(KeyRead(uri, version=replace(version, enabled="disabled" not in accidents)))
+        version = replace(version, enabled="disabled" not in accidents)
+        keys.append(KeyRead(uri, version=None if "purged" in accidents else version))
         if "no-role" not in accidents:
             roles.append(role("group" if "group" in accidents else consumer.id.lower(), "/keys"))
     host = urlsplit(keys[0].uri).hostname

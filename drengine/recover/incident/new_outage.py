@@ -10,7 +10,7 @@ from drengine.common.azure_ids import region_key
 from drengine.common.errors import DrError
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
-from drengine.estate.access.chain import Link
+from drengine.estate.access.chain import Link, Repairer
 from drengine.estate.azure_resources import Consumer, HsmResource
 from drengine.estate.consumers.key_state import HasKey
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
@@ -125,7 +125,7 @@ def _consumers_in_new_outage(
     """Return the kind and name of each consumer that has lost its key again.
 
     Until the estate is protected again, those that the recovery left without a key count only
-    if they were switched, and none counts if the recovery didn't check its consumers. The
+    if a triage is what they need, and none counts if the recovery didn't check its consumers. The
     recovery is imported from the kit if necessary. If it can't be read, all count.
     """
     left_behind: Mapping[str, HasKey] | None = {}
@@ -138,19 +138,30 @@ def _consumers_in_new_outage(
             session.reporter.warning(f"⚠ Run {recovery.run} can't be read: {error.message}")
     if left_behind is None:
         return []  # nothing shows that they had their key; the follow-up run checks them
-    causes = (cause for cause in azure.diagnosis.causes if cause.link is not Link.NETWORK)
-    broken = {consumer.id for cause in causes for consumer in cause.consumers}
+    needs_triage = _find_consumers_for_triage(session, recovery, azure)
     names = []
     for consumer in (*without_key, *azure.reverted):
         after_recovery = left_behind.get(consumer.id.lower(), HasKey.YES)
         if consumer in azure.reverted and after_recovery is not HasKey.YES:
             continue  # it was never switched
-        # Azure accepts a switch to another HSM only with a key that works.
-        was_switched = recovery.source != recovery.target and consumer.id in broken
-        if after_recovery is HasKey.NO and not was_switched:
+        if after_recovery is HasKey.NO and consumer.id not in needs_triage:
             continue  # it never got its key back
         names.append(f"{kind_of(consumer.type).singular} {consumer.name}")
     return names
+
+
+def _find_consumers_for_triage(
+    session: RecoverySession, recovery: KnownRun, azure: AzureState
+) -> set[str]:
+    """Return the ids of the consumers that need a triage, even if the recovery left them down."""
+    diagnosis = replace(azure, repairs=session.request.is_attended).diagnosis
+    causes = [(consumer.id, cause) for cause in diagnosis.causes for consumer in cause.consumers]
+    if recovery.source != recovery.target:
+        # Azure accepts a switch to another HSM only with a key that works, so this cause is new.
+        return {consumer_id for consumer_id, cause in causes if cause.link is not Link.NETWORK}
+    # A triage that can't end the outage would keep `recover` from ever restoring the protection.
+    manual = {consumer_id for consumer_id, cause in causes if cause.repairer is not Repairer.RUN}
+    return {consumer_id for consumer_id, _ in causes} - manual
 
 
 def _turn_to_new_outage(

@@ -331,6 +331,25 @@ def test_a_consumer_that_was_switched_after_the_recovery_can_have_a_new_outage(
     )
 
 
+@pytest.mark.parametrize(
+    ("cause", "is_attended", "health"),
+    [
+        ("disabled", True, Health.NEW_OUTAGE),
+        ("no-role", True, Health.NEW_OUTAGE),
+        ("no-role purged", True, Health.SERVES),
+        ("disabled", False, Health.SERVES),
+    ],
+)
+def test_a_consumer_that_a_repair_left_down_gets_another_once_a_run_can_remove_the_cause(
+    session, monkeypatch, cause, is_attended, health
+):
+    monkeypatch.setattr(new_outage, "read_hsm", lambda *_: with_disks(cause))
+    monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
+    session.request = replace(session.request, is_attended=is_attended)
+    session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
+    assert new_outage.read_health(session, RECOVERY) is health
+
+
 def test_a_new_outage_names_each_instance_once(session, monkeypatch):
     instances = [Consumer(f"/{name}", MANAGED_INSTANCE, name, "g", "", "s", "") for name in "ab"]
     azure = AzureState(
