@@ -21,6 +21,7 @@ _NETWORK_IS_NAMED = re.compile("private endpoint|resolves in the instance's netw
 _ON_HSM = re.compile("az keyvault (?:key|role) ")
 _REVOKE_LATER = "to revoke it later, replace create with delete"
 _REFUSED = re.compile("firewall refuses this machine|Client address")
+_CAUSE_COMES_FIRST = "Remove that cause first"
 _OPENS_TO_ALL = "--default-action Allow"
 _MAY_NEED_REPEATING = "a new role can take ten minutes"
 _PATIENCE_MS = 2 * MINUTE_MS
@@ -110,9 +111,9 @@ class AccidentOperator(Operator):
         has_changed = self._ask_network_team()
         screen = self.terminal.screen
         if task := self.terminal.find(r"Next: drengine actions show (\S+)"):
-            screen += self._room.finish(
-                self._people.start(self.machine, "actions", "show", task)
-            ).screen
+            shown = self._room.finish(self._people.start(self.machine, "actions", "show", task))
+            if not (_CAUSE_COMES_FIRST in shown.text and self._azure.read_broken_links()):
+                screen += shown.screen
         for printed in _COMMAND.findall(screen):
             command = (
                 shlex.split(printed, comments=True)[2] if printed.startswith("sh") else printed
