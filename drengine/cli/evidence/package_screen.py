@@ -84,7 +84,8 @@ def _describe_objective(objective: ObjectiveFacts) -> str:
 
 def _list_cautions(check: PackageCheck, judgement: Judgement) -> Iterator[str]:
     runs = [report.facts for report in check.runs.values() if report.facts]
-    decisions = [decision for facts in runs for gate in facts.gates for decision in gate.decisions]
+    gates = [gate for facts in runs for gate in facts.gates]
+    decisions = [decision for gate in gates for decision in gate.decisions]
     if any(decision.break_glass for decision in decisions):
         yield "BREAK-GLASS was used: one approval was enough."
     if not all(decision.signer for decision in decisions):

@@ -45,15 +45,16 @@ class ComputedResult(NamedTuple):
     def figures(self) -> dict[str, Json]:
         """The figures in a package's statement. Later releases must compute the same ones."""
         keys, databases = self.judgement.key_count, self.judgement.databases
+        objectives: dict[str, Json] = {
+            objective.name: [objective.actual_ms, objective.target_ms, str(objective.reached)]
+            for objective in self.objectives
+        }
         return {
             "verdict": str(self.main_run.verdict),
             "is_protected": self.judgement.standing.is_protected,
             "consumers": [keys.with_key, keys.total] if keys else None,
             "databases": [databases.online, databases.total] if databases else None,
-            **{
-                objective.name: [objective.actual_ms, objective.target_ms, str(objective.reached)]
-                for objective in self.objectives
-            },
+            **objectives,
         }
 
 

@@ -76,7 +76,7 @@ class Standing:
         """Whether the estate was compared with an inventory from before every loss."""
         if self.comparison is None:
             return False
-        return not any(item.is_whole_comparison for item in self.comparison.missing)
+        return not any(missing.is_whole_comparison for missing in self.comparison.missing)
 
 
 @dataclass(frozen=True, slots=True)

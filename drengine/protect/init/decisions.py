@@ -61,6 +61,10 @@ class DecisionReview:
         ceremony = config.ceremony or OFFLINE
         restores = "yes" if config.check.get("check_restore", True) else "no"
         stores = "yes" if self.draft.content.has_domain_file else "no"
+        recipients = format_count(len(config.notify), "recipient") if config.notify else "none"
+        alerts = (
+            "of findings and incidents" if config.notify else "nobody is notified; see --notify"
+        )
         return [
             InitDecision(
                 "RTO",
@@ -94,10 +98,8 @@ class DecisionReview:
             ),
             InitDecision(
                 "Alerts",
-                format_count(len(config.notify), "recipient") if config.notify else "none",
-                "of findings and incidents"
-                if config.notify
-                else "nobody is notified; see --notify",
+                recipients,
+                alerts,
                 is_default=not config.notify,
             ),
         ]

@@ -132,6 +132,7 @@ def write_package(report: WrittenReport, signer: Signer, out: Path, *, with_pdf:
     if with_pdf:
         pages["record.pdf"] = pdf_of(pages[RECORD].decode(), record.written_ms)
 
+    actions = [asdict(action) for action in record.follow_up.actions if action.run in run_ids]
     claims = {
         "build": build_name(),
         "issued": utc_text(record.written_ms),
@@ -141,7 +142,7 @@ def write_package(report: WrittenReport, signer: Signer, out: Path, *, with_pdf:
         "runs": [asdict(row) for row in evidence],
         "figures": result.figures,
         "details": [row for name, row in record.details.items() if name != RECORD_FOLDER],
-        "actions": [asdict(action) for action in record.follow_up.actions if action.run in run_ids],
+        "actions": actions,
     }
     with TemporaryDirectory(prefix="drengine-package-") as drafts:
         files |= _write_drafts(Path(drafts, "pages"), pages)

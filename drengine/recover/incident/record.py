@@ -131,11 +131,11 @@ class AuditRecord:
     @property
     def missing_details(self) -> list[str]:
         """The fields that people can still add with an option of `drengine report`."""
+        has_source = any(facts.objectives_by for facts in self.runs)
         is_settled = {
             "purpose": any(facts.purpose for facts in self.runs),
             "reference": any(facts.reference for facts in self.runs),
-            "objectives_by": any(facts.objectives_by for facts in self.runs)
-            or not self.runs[0].chosen_objectives,
+            "objectives_by": has_source or not self.runs[0].chosen_objectives,
             "next_test": bool(self.follow_up.next_test),
         }
         return [name for name in _OPTIONS if not (is_settled[name] or name in self.details)]

@@ -512,7 +512,7 @@ class SimData:
         return {}
 
     async def put_setting(self, name: str, value: str) -> None:
-        raise NotImplementedError(f"the simulated HSM has no setting {name} to set to {value}")
+        raise AssertionError(f"the simulated HSM has no setting {name} to set to {value}")
 
     async def put_role_assignment(self, assignment: RoleAssignment) -> None:
         cloud = self._cloud

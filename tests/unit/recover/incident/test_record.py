@@ -104,7 +104,8 @@ def test_a_run_that_is_sealed_after_a_task_was_closed_verifies(incident_home):
     (task,) = incident_home.command("actions", "list", "-o", "json")["actions"]
     incident_home.command("actions", "close", task["id"], "--note", "replaced")
     incident_home.sealed(story)
-    incident_home.command("verify", incident_home.folder(), *incident_home.trust)
+    verified = incident_home.command("verify", incident_home.folder(), *incident_home.trust)
+    assert story.run in verified
 
 
 def test_the_record_names_the_custodians_of_a_child_runs_ceremony(incident_home, tmp_path):
