@@ -50,6 +50,11 @@ _OTHER_ROLES: Final = {
     ),
 }
 """The beginning of a permission -> its built-in role, for those whose role no plan names."""
+_CHILD_SITUATIONS: Final = {
+    "mhsm-standby-attach": "after a recovery, the old standby must protect the new production HSM",
+    "sqlmi-reseed-group": "after a recovery, a failover group's secondary stays inaccessible",
+}
+"""The situations of the runbooks that the follow-up run starts, whose files state none."""
 
 
 def _text(text: str) -> str:
@@ -158,7 +163,10 @@ def _link(runbook: str) -> str:
 def shipped_runbooks() -> Iterator[str]:
     """Yield the table of the runbooks, with the situation that each one is for."""
     runbooks = [_runbooks().find(name).runbook for name in _runbooks_with_pages()]
-    rows = [(_link(book.name), _text(book.situation or book.title)) for book in runbooks]
+    rows = [
+        (_link(book.name), _text(book.situation or _CHILD_SITUATIONS[book.name]))
+        for book in runbooks
+    ]
     return _table(("Runbook", "Situation"), rows)
 
 
