@@ -154,7 +154,7 @@ def _find_consumers_for_triage(
     session: RecoverySession, recovery: KnownRun, azure: AzureState
 ) -> set[str]:
     """Return the ids of the consumers that need a triage, even if the recovery left them down."""
-    diagnosis = replace(azure, repairs=session.request.is_attended).diagnosis
+    diagnosis = replace(azure, repairs=session.request.switches_consumers).diagnosis
     causes = [(consumer.id, cause) for cause in diagnosis.causes for consumer in cause.consumers]
     if recovery.source != recovery.target:
         # Azure accepts a switch to another HSM only with a key that works, so this cause is new.

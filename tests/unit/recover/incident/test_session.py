@@ -345,7 +345,7 @@ def test_a_consumer_that_a_repair_left_down_gets_another_once_a_run_can_remove_t
 ):
     monkeypatch.setattr(new_outage, "read_hsm", lambda *_: with_disks(cause))
     monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
-    session.request = replace(session.request, is_attended=is_attended)
+    session.request = replace(session.request, switches_consumers=is_attended)
     session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
     assert new_outage.read_health(session, RECOVERY) is health
 
