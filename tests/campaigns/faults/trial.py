@@ -24,7 +24,7 @@ from drengine.lab import commands
 from drengine.runs.status.view import RunFollower
 
 MAX_STARTS = 8
-LONGEST_SECONDS = 120.0
+LONGEST_SECONDS = 480.0  # only ends a hang; a busy machine must stay far below it
 _LOOK_SECONDS = 0.012
 _KILLED = -9
 _UNKNOWN = 12
