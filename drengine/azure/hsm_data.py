@@ -229,7 +229,7 @@ class AzureHsmData:
         parameters: dict[str, Any] = {"kty": newest.kty, "key_ops": list(newest.key_ops)}
         if newest.crv:
             parameters["crv"] = newest.crv
-        elif newest.kty.startswith("oct"):
+        elif newest.is_aes:
             parameters["key_size"] = LARGEST_AES_BITS
         else:
             parameters["key_size"] = max(newest.bits, min_bits)

@@ -241,6 +241,11 @@ class KeyVersion(Fact):
         return {**document, "tags": dict(self.tags)}
 
     @property
+    def is_aes(self) -> bool:
+        """Whether it is a symmetric key."""
+        return self.kty.lower().startswith("oct")
+
+    @property
     def bits(self) -> int:
         """The length of an RSA key; 0 if its public part was not returned."""
         return int.from_bytes(urlsafe_b64decode(f"{self.n}==="), "big").bit_length()

@@ -170,6 +170,7 @@ def _summarize_key(key: KeyRead, diagnosis: Diagnosis) -> dict[str, Any]:
         "problem": _name_problem(causes[0]) if causes else "",
         "purged_at": key.purge_date or "",
         "validity_seconds": (key.newest.validity_seconds or 0) if key.newest else 0,
+        "is_aes": key.is_aes,
         "newer": newest if version and newest.lower() != version else "",
     }
 

@@ -53,8 +53,8 @@ async def read_version(
     key = KeyRead(uri, version=by_id.get(wanted), newest=newest, has_mixed_versions=is_mixed)
     if key.version is not None:
         with suppress(AzureError):  # the operations stay unread
-            complete = await hsm.version(name, key.version.version)
-            key = replace(key, operations=complete.key_ops if complete else None)
+            if complete := await hsm.version(name, key.version.version):
+                key = replace(key, operations=complete.key_ops, is_aes=complete.is_aes)
     return key
 
 

@@ -12,7 +12,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.keys.database_backups import (
     KeyLinks,
-    could_protect,
+    could_protect_server,
     find_backups_needing,
     recorded_places,
 )
@@ -260,7 +260,7 @@ async def _find_database_backups(
     previous = earlier_inventory(ctx, given_object(ctx.inputs, "previous_inventory"))
     places = recorded_places(inventory) | recorded_places(previous)
     links = KeyLinks({instance.id for instance in instances}, by_version, places)
-    candidates = [could_protect(key) or bool(links.linking(key)) for key in versions]
+    candidates = [could_protect_server(key) or bool(links.linking(key)) for key in versions]
     if not any(candidates):
         return [BackupsAtStake()] * len(versions)
     try:

@@ -148,7 +148,7 @@ def _operation_to_repeat(key: KeyVersion, now_ms: int) -> str:
 
     These give the same result for the same input. Return "" if it allows none, or is not symmetric.
     """
-    allowed = _allowed_now(key, now_ms) if key.kty.startswith("oct") else ()
+    allowed = _allowed_now(key, now_ms) if key.is_aes else ()
     return next((name for name in _REPEATABLE if name in allowed), "")
 
 

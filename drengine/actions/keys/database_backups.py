@@ -112,10 +112,15 @@ class ProtectorHistory:
 
 
 def could_protect(key: KeyVersion) -> bool:
-    """Whether SQL may accept a key as a protector. An unknown type or size doesn't rule it out."""
+    """Whether an instance may accept a key as a protector, as it may if type or size is unknown."""
     if key.kty and not key.kty.upper().startswith("RSA"):
         return False
     return key.bits in (0, *SQL_KEY_BITS)
+
+
+def could_protect_server(key: KeyVersion) -> bool:
+    """Whether a SQL Database server may accept a key. Unlike an instance, it accepts AES keys."""
+    return could_protect(key) or key.is_aes
 
 
 def judge_backup(
@@ -499,7 +504,9 @@ async def find_backups_needing(
                     continue
                 databases.add(f"{backups.instance.name}/{backup.database}")
                 until = max(until, needed_until(backup, history))
-        owners = unchecked_owners if could_protect(key) or links.linking(key) else set()
+        owners = _name_servers(users, [key])
+        if could_protect(key) or links.linking(key):
+            owners = unchecked_owners
         unrelated = owners.intersection(
             instance.name for instance in stopped_strangers if not _was_linked(links, instance, key)
         )
@@ -542,9 +549,20 @@ async def _read_all_backups(
         if any(_may_have_used(links, instance, key) for key in keys)
     ]
     checked = [backups for backups in await each(read, instances) if backups is not None]
+    for server in _name_servers(users, keys):
+        unchecked.append(
+            _unchecked_entry(server, "the backups of SQL Database servers aren't read")
+        )
     if any(could_protect(key) for key in keys):
         unchecked += await _find_unchecked_backups(ctx, links, keys, users)
     return checked, unchecked
+
+
+def _name_servers(users: KeyUsers, keys: Sequence[KeyVersion]) -> set[str]:
+    """Return the HSM's SQL Database servers, if one of the keys may have been their protector."""
+    if not any(map(could_protect_server, keys)):
+        return set()
+    return {consumer.name for consumer in users.consumers if consumer.type == SQL_SERVER}
 
 
 def _missing_instances(
@@ -577,28 +595,22 @@ def _missing_instances(
 async def _find_unchecked_backups(
     ctx: StepContext, links: KeyLinks, keys: Sequence[KeyVersion], users: KeyUsers
 ) -> list[dict[str, str]]:
-    """Return the owners of backups that may need a key, but have no history to judge that by.
+    """Return the deleted instances whose long-term backups may need a key.
 
-    These are the HSM's SQL Database servers, and deleted instances with long-term backups. Only the
-    subscriptions and regions of the HSM and its known instances are searched for deleted instances.
+    Only the subscriptions and regions of the HSM and its known instances are searched.
 
     Raises:
         AzureError: transient.
     """
-    server_names = {consumer.name for consumer in users.consumers if consumer.type == SQL_SERVER}
-    servers = [
-        _unchecked_entry(name, "the backups of SQL Database servers aren't read")
-        for name in server_names
-    ]
     known_ids = _known_users(links, users)
     instances = [running.instance for running in users.instances]
     instances += [instance for instance in users.listed if instance.id.lower() in known_ids]
     places = links.places | {_place_of(instance.id, instance.location) for instance in instances}
     if not places:
         why = "the HSM's subscription and region are unknown, so no long-term backups were listed"
-        return [*servers, _unchecked_entry("deleted-instances", why)]
+        return [_unchecked_entry("deleted-instances", why)]
     by_place = await each(partial(_find_deleted_instances, ctx, keys, users), sorted(places))
-    return [*servers, *chain.from_iterable(by_place)]
+    return list(chain.from_iterable(by_place))
 
 
 async def _find_deleted_instances(

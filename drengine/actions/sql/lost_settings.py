@@ -45,6 +45,8 @@ from drengine.engine.state.records import expand_excerpts
 from drengine.engine.state.tasks import DATABASE_OWNER, HSM_ADMINISTRATOR, ManualTask
 from drengine.estate.azure_resources import (
     DEFAULT_VALIDITY_SECONDS,
+    LARGEST_AES_BITS,
+    SQL_KEY_BITS,
     Consumer,
     Database,
     expiry_text,
@@ -460,11 +462,14 @@ def _key_tasks(ctx: StepContext) -> Iterator[ManualTask]:
         if is_extended or (key["problem"] == EXPIRED and not access.get("unread")):
             validity_seconds = key.get("validity_seconds") or DEFAULT_VALIDITY_SECONDS
             expires = expiry_text(validity_seconds, ctx.now_ms)
+            kind, bits = "RSA-HSM", max(SQL_KEY_BITS)
+            if key.get("is_aes"):
+                kind, bits = "oct-HSM", LARGEST_AES_BITS
             yield ManualTask(
                 task_id("rotate-key", key["name"]),
                 HSM_ADMINISTRATOR,
                 f"rotate {name}: its new expiration date is about three months away",
-                new_version_command(ctx.target.name, name, expires),
+                new_version_command(ctx.target.name, name, expires, kind=kind, bits=bits),
                 resource=name,
             )
         if key["problem"] and key["newer"]:

@@ -132,6 +132,7 @@ class KeyRead:
         operations: those that the version permits; None if they weren't read.
         purge_date: for a missing key, when it will be purged; empty if it isn't soft-deleted; None
             if that couldn't be read.
+        is_aes: whether the version was read, and is a symmetric key.
     """
 
     uri: str
@@ -141,6 +142,7 @@ class KeyRead:
     has_mixed_versions: bool = False
     operations: tuple[str, ...] | None = None
     purge_date: str | None = None
+    is_aes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -258,6 +258,7 @@ def test_the_recorded_date_protects_the_backups_of_a_deleted_instance(day, aband
         ("RSA-HSM", ["mi/sales"], True),
         ("RSA-HSM", ["mi/sales", "mi/hr"], False),
         ("RSA-HSM", ["mi"], False),
+        ("oct-HSM", [], False),
         ("EC-HSM", [], False),
     ],
 )
@@ -270,7 +271,13 @@ def test_backups_of_the_time_of_an_unrecorded_key_block_unless_abandoned(kind, a
 
 @pytest.mark.parametrize(
     ("kind", "abandoned", "blocks"),
-    [("RSA-HSM", [], True), ("RSA-HSM", ["Shop"], False), ("EC-HSM", [], False)],
+    [
+        ("RSA-HSM", [], True),
+        ("RSA-HSM", ["Shop"], False),
+        ("oct-HSM", [], True),
+        ("oct-HSM", ["shop"], False),
+        ("EC-HSM", [], False),
+    ],
 )
 def test_a_server_that_has_unlinked_the_key_blocks_unless_abandoned(kind, abandoned, blocks):
     estate = Estate(target=Keys(version(f"tde/{OLD}", kty=kind), version("other/1")))

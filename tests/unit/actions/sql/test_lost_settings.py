@@ -183,6 +183,12 @@ def test_a_key_that_would_be_lost_again_is_to_be_rotated_or_left_behind():
     assert "use tde/1 to the newest version of that key, 2" in switch
 
 
+def test_an_expired_aes_key_is_rotated_to_an_aes_key():
+    expired = {"name": "tde/1", "problem": "has expired", "newer": "", "is_aes": True}
+    (renew,) = work_after(World(), expired)
+    assert "--kty oct-HSM --size 256" in renew
+
+
 def test_what_thousands_of_databases_have_lost_fits_into_records():
     """The run keeps their tags at its start, and lists what is missing at its end."""
     tags = {f"/mi-1/databases/db-{number}": {"owner": "x" * 400} for number in range(3_000)}
