@@ -246,7 +246,7 @@ def _rto_text(state: RunState, elapsed_ms: int, ended: RunResult | None) -> str:
         return f"{label}: not met when the run ended, because a consumer lacked its key"
     if ended.open_rto:
         bound = "less" if ended.recovery_ms > rto_ms else "more"
-        return f"{label}: not known, it took {took} or {bound}"
+        return f"{label}: not known if met, it took {took} or {bound}"
     bar = _progress_bar(ended.recovery_ms, rto_ms)
     return f"{label} {bar} ({took}){_missed_label(ended.recovery_ms, rto_ms)}"
 

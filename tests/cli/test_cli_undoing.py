@@ -304,8 +304,8 @@ def test_watch_and_status_say_of_a_run_that_finished_whether_its_objective_was_m
     shown = command("status")
     assert (shown.code, f"Verdict: {Facts.verdict}" in shown.out) == (0, True)
     assert ("⚠ recovered, objective missed" if late else "✓ finished") in shown.out
-    assert ("  RTO not known: no one named" in shown.out) is not late
-    assert ("RTO 4h00m: not known, it took 6h00m or less" in shown.out) is not late
+    assert ("  It isn't known whether the RTO was met: no one named" in shown.out) is not late
+    assert ("RTO 4h00m: not known if met, it took 6h00m or less" in shown.out) is not late
     assert ("150% (6h00m) MISSED" in shown.out) is late
     assert shown.out == ended.out
     assert command("status", "-o", "json").document["verdict"] == Facts.verdict

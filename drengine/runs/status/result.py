@@ -294,10 +294,11 @@ def describe_open_objectives(facts: EvidenceFacts, count: KeyCount | None) -> It
     has_all_keys = count is not None and count.with_key == count.total
     not_met = "not met by the recovery run" if has_all_keys else "not met yet"
     for objective in (facts.rto, facts.rpo):
-        if objective.reached in _OPEN:
-            state = not_met if objective.reached is Reached.NOT_YET else "not known"
-            why = _START_IS_ASSUMED if objective.why == INCIDENT_UNNAMED else objective.why
-            yield f"{objective.name} {state}: {why}"
+        why = _START_IS_ASSUMED if objective.why == INCIDENT_UNNAMED else objective.why
+        if objective.reached is Reached.NOT_YET:
+            yield f"{objective.name} {not_met}: {why}"
+        elif objective.reached is Reached.NOT_KNOWN:
+            yield f"It isn't known whether the {objective.name} was met: {why}"
 
 
 def read_facts(store: JournalStore, root: RunId, runs: Iterable[RunId]) -> EvidenceFacts:
