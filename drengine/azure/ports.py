@@ -293,11 +293,12 @@ class Subscription(Protocol):
         Assignments on the container, on its account (whose id is `account`) and above it count.
         """
 
-    async def may_write_blobs(self, principal: str, container_url: str) -> bool:
+    async def may_write_blobs(self, principal: str, container_url: str) -> bool | None:
         """Return whether a principal has Storage Blob Data Contributor or Owner for a container.
 
         Other roles don't count. True is not a guarantee: an assignment on any resource group of the
-        storage account's subscription counts, even if the account is in another group.
+        storage account's subscription counts, even if the account is in another group. The result
+        is None if each such assignment has a condition that may deny a backup or restore.
         """
 
     async def policies_against(self, new: NewHsm | UndeleteRequest) -> Sequence[str]:

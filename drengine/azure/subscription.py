@@ -19,7 +19,12 @@ from drengine.azure.hsms import API_VERSION, hsm_body
 from drengine.common.azure_ids import group_id, is_same_id, part_of_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import Listing, read_subscriptions
-from drengine.estate.azure_permissions import DENY_ASSIGNMENT, LOCK_LEVELS, Restriction
+from drengine.estate.azure_permissions import (
+    DENY_ASSIGNMENT,
+    LOCK_LEVELS,
+    Restriction,
+    may_restrict,
+)
 from drengine.estate.azure_resources import (
     HsmDeletion,
     HsmOffer,
@@ -56,6 +61,11 @@ _WRITE_BLOBS: Final = (
     "ba92f5b4-2d11-453d-a403-e96b0029c9fe",  # Storage Blob Data Contributor
     "b7e6dc6d-f1e8-4753-8033-0f276bb0955b",  # Storage Blob Data Owner
 )
+_BACKUP_ACTIONS: Final = tuple(
+    f"Microsoft.Storage/storageAccounts/blobServices/containers/blobs/{action}"
+    for action in ("read", "write", "add/action", "delete")
+)
+"""What an HSM may do in a backup or restore: the same permissions that its SAS would need."""
 _PERIOD: Final = re.compile(r"(?:(\d+)\.)?(\d+):(\d+):(\d+)")  # days.hours:minutes:seconds
 _ACCOUNT_QUERY: Final = """resources
 | where type == 'microsoft.storage/storageaccounts'
@@ -134,7 +144,7 @@ class ArmSubscription:
             and allows_writing(assignment, container_url)
         )
 
-    async def may_write_blobs(self, principal: str, container_url: str) -> bool:
+    async def may_write_blobs(self, principal: str, container_url: str) -> bool | None:
         """Whether a role in the account's subscription lets a principal write to a container.
 
         An assignment on any resource group counts: the account's own group is not checked.
@@ -146,10 +156,14 @@ class ArmSubscription:
         assignments = await self._documents.list_all(
             what, path, _ASSIGNMENTS_API, odata_filter=odata_filter
         )
-        return any(
-            allows_writing(assignment.get("properties") or {}, container_url)
+        conditions = [
+            str(assignment["properties"].get("condition") or "")
             for assignment in assignments
-        )
+            if allows_writing(assignment.get("properties") or {}, container_url)
+        ]
+        if any(not may_restrict(condition, _BACKUP_ACTIONS) for condition in conditions):
+            return True
+        return None if conditions else False
 
     async def _subscription_of_container(self, container_url: str) -> str:
         """Return `/subscriptions/ID` of a container's account; the session's if unknown."""

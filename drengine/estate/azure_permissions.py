@@ -35,6 +35,18 @@ def find_missing_actions(permissions: Sequence[Permission], actions: Iterable[st
     ]
 
 
+def may_restrict(condition: str, actions: Iterable[str]) -> bool:
+    """Return whether the condition of a role assignment may deny one of these actions.
+
+    The condition isn't evaluated. Its usual form, `!(ActionMatches{'ACTION'}) OR ...`, restricts
+    only the actions that it names. Source: "Azure role assignment condition format and syntax".
+    """
+    named = re.findall(r"![\s(]*ActionMatches\s*\{\s*'([^']*)'", condition, re.IGNORECASE)
+    if not named or len(named) != condition.lower().count("actionmatches"):
+        return bool(condition.strip())  # any other form may apply to every action
+    return any(_matches_any(action, named) for action in actions)
+
+
 def _allows(permission: Permission, action: str) -> bool:
     """Whether an action matches the role's `actions` and none of its `not_actions`."""
     return _matches_any(action, permission.actions) and not _matches_any(

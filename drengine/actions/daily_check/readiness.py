@@ -303,6 +303,10 @@ def _replacement_backup_finding(replacement: ReplacementHsm, problem: str) -> Fi
     return warn("backup", f"{subject} could not be backed up: {problem}", advice)
 
 
+def _is_backed_up(ctx: StepContext) -> bool:
+    return any(outputs.get("taken_ms") for outputs in ctx.outputs.values())
+
+
 def _has_backup_failed(ctx: StepContext) -> bool:
     """Return whether an earlier step of the run has reported a failed backup as a finding."""
     return any(outputs.get("taken_ms") == 0 for outputs in ctx.outputs.values())
@@ -565,6 +569,8 @@ async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Fin
         if switch := facts.get("switch"):
             rows = [with_production_remedy(ctx.source.name, row) for row in switch["instances"]]
             facts["switch"] = {**switch, "instances": rows}
+        if "storage-role" in facts and _is_backed_up(ctx):  # Azure has evaluated the condition
+            facts["storage-role"] = {**facts["storage-role"], "has_condition": False}
         findings = rule.check(facts, ctx)
     except JournalError:
         raise
@@ -612,8 +618,9 @@ def _without_repeated_gaps(
 
 def _backup_identity_findings(ctx: StepContext) -> Iterator[Finding]:
     identity = "" if ctx.inputs.get("storage_sas") else ctx.inputs.get("storage_identity") or ""
-    is_backed_up = any(outputs.get("taken_ms") for outputs in ctx.outputs.values())
-    return backup_identity_findings(inventory_of(ctx), str(identity), is_backed_up=is_backed_up)
+    return backup_identity_findings(
+        inventory_of(ctx), str(identity), is_backed_up=_is_backed_up(ctx)
+    )
 
 
 def _external_key_findings(ctx: StepContext) -> Iterator[Finding]:

@@ -451,12 +451,14 @@ async def observe_storage_role(ctx: StepContext) -> dict[str, Any]:
             return {"writes": None, "account": account_facts}
         return {"writes": None}
     url = str(write_ctx.inputs["container_url"]).rstrip("/")
-    writes, _ = await try_read(_may_write(write_ctx, identity, url))
+    writes, read_error = await try_read(_may_write(write_ctx, identity, url))
+    if writes is None and not read_error:
+        return {"writes": None, "account": account_facts, "has_condition": True}
     return {"writes": writes, "account": account_facts}
 
 
-async def _may_write(ctx: StepContext, identity: str, container_url: str) -> bool:
-    """Whether a managed identity exists, and has a role that lets it write to the container."""
+async def _may_write(ctx: StepContext, identity: str, container_url: str) -> bool | None:
+    """Whether a managed identity may write to the container; None if a condition decides that."""
     principal = await ctx.cloud.subscription.principal_of(identity)
     if not principal:
         return False

@@ -130,7 +130,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
     """The documented way to the storage is a managed identity; a SAS is deprecated."""
     # Only warns, and of the first problem: a storage firewall that denies trusted services
     # (`shuts_out`), a network security perimeter, an identity that can't write, or a SAS. `writes`
-    # is None if it is unknown, which passes.
+    # is None if it is unknown, which passes unless a role assignment's condition is the reason.
     rule = "storage-identity"
     account = facts["storage-role"].get("account") or {}
     if account.get("shuts_out"):
@@ -148,6 +148,16 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = (
             "Add an inbound rule to the perimeter for the subscription of the HSM, and try a"
             " backup of another HSM there."
+        )
+        return (warn(rule, text, advice),)
+    if facts["storage-role"].get("has_condition"):
+        text = (
+            "it isn't known whether the backup identity may read and write the backups: its role"
+            " assignment has a condition"
+        )
+        advice = (
+            "Check that the condition allows the backup container, or assign the identity Storage"
+            " Blob Data Contributor on that container without a condition."
         )
         return (warn(rule, text, advice),)
     if facts["storage-role"]["writes"] is False:

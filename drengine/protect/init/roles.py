@@ -274,6 +274,6 @@ class PermissionCheck:
             text = "az keyvault update-hsm -g {} --hsm-name {} --mi-user-assigned {}"
             attach = command(text, group_of(hsm.id), hsm.name, [*hsm.identities, identity])
             yield f"The identity {name} isn't attached to {hsm.name}", [attach]
-        if not await subscription.may_write_blobs(principal, url):
+        if await subscription.may_write_blobs(principal, url) is False:
             grant = await blob_role_command(session, WRITER, url, principal)
             yield f"The identity {name} has no built-in role that writes the backups", [grant]

@@ -422,7 +422,8 @@ async def _find_writing_identity(
         if principal is None:
             return False
         may_write = cloud.subscription.may_write_blobs(principal, container_url)
-        return await try_read(may_write, otherwise=False, unread=unread)
+        # A role with a condition may well work, and the plan warns of it.
+        return await try_read(may_write, otherwise=False, unread=unread) is not False
 
     async def first_writer(identities: Sequence[str]) -> str:
         checks = await each(can_write, identities, at_once=_AT_ONCE)

@@ -122,7 +122,7 @@ async def _find_usable(
 async def _can_use(subscription: Subscription, identity: str, container_url: str) -> bool:
     """Return whether an identity exists, may write to a container, and may be assigned."""
     principal = await subscription.principal_of(identity)
-    if not principal or not await subscription.may_write_blobs(principal, container_url):
+    if not principal or await subscription.may_write_blobs(principal, container_url) is False:
         return False
     return await _may(subscription, CREATE.spec.permissions.identity, identity)
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
 import pytest
 from support.fake_reads import context
 
@@ -93,3 +96,23 @@ def test_a_rotated_version_gets_a_warning_while_a_consumer_links_it(users, is_li
     )
     expected = ["the linked key version archive/1 expires on 2026-11-18"] if is_linked else []
     assert [finding.message for finding in readiness.expiry_findings(ctx)] == expected
+
+
+@pytest.mark.parametrize(("taken_ms", "warnings"), [(0, 1), (NOW_MS, 0)])
+async def test_a_condition_on_the_backup_role_is_reported_unless_a_backup_has_passed_it(
+    taken_ms, warnings
+):
+    subscription = SimpleNamespace(
+        storage_account=AsyncMock(return_value=None),
+        principal_of=AsyncMock(return_value="p"),
+        may_write_blobs=AsyncMock(return_value=None),
+    )
+    group = "/subscriptions/22222222-2222-4222-8222-222222222222/resourceGroups/rg"
+    identity = f"{group}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/backup"
+    ctx = context(
+        SimpleNamespace(subscription=subscription),
+        inputs={"storage_identity": identity},
+        outputs={"backup": {"taken_ms": taken_ms}},
+    )
+    found = await readiness._check_rule(ctx, readiness.RULES["storage-identity"], may_be_lost=False)
+    assert [one.message.endswith("has a condition") for one in found] == [True] * warnings
