@@ -10,6 +10,8 @@ from typing import Final
 
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.spoken_code import compare_words
+from drengine.ceremony.register.readiness import judge_readiness
+from drengine.ceremony.register.store import read_register
 from drengine.common.errors import GuardError, InputFileError
 from drengine.common.files import require_new
 from drengine.common.times import DAY_MS, utc_seconds
@@ -23,7 +25,13 @@ from drengine.kit.identity import with_job_key
 from drengine.kit.journals import kit_runs
 from drengine.kit.kit import Kit
 from drengine.kit.publish import VersionProposal, proposals
-from drengine.kit.unpack import custody_proofs, join_requests, register_folder, trust_folder
+from drengine.kit.unpack import (
+    custody_proofs,
+    join_requests,
+    lapsed_custodians,
+    register_folder,
+    trust_folder,
+)
 from drengine.kit.unsigned_recoveries import confirmed_calls, unsigned_incidents, unverified_calls
 from drengine.runbook.types.runbook import RunClass
 
@@ -68,6 +76,37 @@ def list_members(kit: Kit) -> list[KitMember]:
             row, custodian=True, domain_shown=domain_shown_at.get(holder.x5t_256, "")
         )
     return [row for _, row in sorted(rows.items())]
+
+
+def uncounted_custodians(kit: Kit) -> dict[str, str] | None:
+    """Return name -> standing or `Lapse` of each enrolled custodian whom the check wouldn't count.
+
+    The result is None if the kit can't be read: this machine's copy may lack the newest proofs.
+    """
+    folder = register_folder(kit)
+    if folder is None:
+        return {}
+    domain = kit.content.domain
+    quorum = judge_readiness(
+        domain["required"],
+        domain["custodians"],
+        read_register(folder, may_be_empty=True),
+        now_ms=kit.home.clock().now_ms(),
+        max_days=kit.config.practise_every_ms // DAY_MS,
+    )
+    lapsed = lapsed_custodians(kit)
+    uncounted = {
+        holder.name: str(lapsed.get(holder, status.standing))
+        for holder in changes.share_holders(kit.content.people, domain)
+        for status in quorum.custodians
+        if not status.is_ready and holder.is_among([status.x5t_256])
+    }
+    return None if kit.problem else dict(sorted(uncounted.items()))
+
+
+def describe_standing(standing: str) -> str:
+    """Return a value of `uncounted_custodians` as a screen shows it."""
+    return "proof of key overdue" if standing == "overdue" else standing
 
 
 def pending_join_requests(kit: Kit) -> list[JoinRequest]:

@@ -37,7 +37,7 @@ from drengine.kit.options import CONFIG_FILE, FoundBy, KitOptions
 from drengine.kit.production import production_hsm_name
 from drengine.kit.remote import is_reading_replica, remote_storage, with_secondary
 from drengine.kit.storage import Folder, Storage, is_container, kit_address, primary_address
-from drengine.kit.unpack import domain_file
+from drengine.kit.unpack import domain_file, join_requests
 
 _PREFETCH_SECONDS_BEFORE: Final = 3.0
 _PREFETCH_SECONDS_AFTER: Final = 5.0
@@ -339,6 +339,8 @@ def prefetch_for_recovery(kit: Kit) -> Iterator[None]:
 def _read_for_recover(kit: Kit) -> None:
     """Read the files that `recover` needs. `Kit` stores each verified file on this machine."""
     if RESPONSES.get() is not None:  # all at once; whoever needs a folder reports its failure
+        # Only a rebuild needs the custodians' proofs, so nothing waits for them here.
+        DaemonThreads().submit(copy_context().run, list, join_requests(silent_view(kit)))
         wait(
             DaemonThreads().submit(copy_context().run, any, silent_view(kit).names(folder))
             for folder in (*_FOLDERS_OF_RECOVER, f"inventories/{kit.config.hsm_name.lower()}")

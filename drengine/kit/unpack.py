@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +27,13 @@ from drengine.kit.format.members import (
 from drengine.kit.kit import Kit
 
 REQUESTS: Final = "requests"
+
+
+class Lapse(StrEnum):
+    """Why a custodian's proof no longer counts."""
+
+    CHANGE = "change of key or machine"
+    UNVERIFIED = "unverified request to join"  # their new key, or someone else's under their name
 
 
 def trust_folder(kit: Kit) -> Path:
@@ -69,7 +77,7 @@ def custody_proofs(kit: Kit) -> list[Custody]:
     return sorted(proofs, key=lambda custody: custody.proof.at_ms)
 
 
-def lapsed_custodians(kit: Kit) -> set[Enrolment]:
+def lapsed_custodians(kit: Kit) -> dict[Enrolment, Lapse]:
     """Return the enrolled custodians whose proofs no longer show that they could contribute.
 
     Since their last proof, they have replaced a signing key, or `join` has found that their machine
@@ -77,7 +85,7 @@ def lapsed_custodians(kit: Kit) -> set[Enrolment]:
     """
     people = kit.content.people
     now_ms = kit.home.clock().now_ms()
-    lapsed = set()
+    lapsed: dict[Enrolment, Lapse] = {}
     # Of two requests in the same millisecond, the admitted proof counts as the later one.
     for request in sorted(
         join_requests(kit),
@@ -87,16 +95,19 @@ def lapsed_custodians(kit: Kit) -> set[Enrolment]:
         if enrolment is None or is_ahead(request.at_ms, now_ms):
             continue
         if request.lacks_custody or not is_admitted(people, request):
-            lapsed.add(enrolment)
+            person = people.find_person(request.name)
+            is_own = person and any(key.keyid == request.key.keyid for key in person.keys)
+            lapsed[enrolment] = Lapse.CHANGE if is_own else Lapse.UNVERIFIED
         elif request.custody:
-            lapsed.discard(enrolment)
+            lapsed.pop(enrolment, None)
     return lapsed
 
 
 def register_folder(kit: Kit) -> Path | None:
     """Write the custodians' register and proofs to a local folder, and return it; None if empty.
 
-    The proofs of `lapsed_custodians` are left out, so that nothing counts them for a quorum.
+    The proofs of `lapsed_custodians` are left out, so that no check counts them for a quorum.
+    Their enrolments stay, and a ceremony needs only those.
     """
     files = {name: text.encode() for name, text in kit.content.people.custodians.items()}
     files |= {

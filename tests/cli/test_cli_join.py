@@ -3,6 +3,7 @@
 import io
 import sys
 from dataclasses import replace
+from threading import Event
 
 import click
 import pytest
@@ -19,15 +20,20 @@ from support.kits import Site, first_content, private_key, with_person
 from drengine.ceremony.documents.domain import describe_domain
 from drengine.ceremony.register.store import read_register
 from drengine.common.errors import KitRefused, KitUnavailable
+from drengine.common.times import DAY_MS
 from drengine.engine.trust.keys import save_key
 from drengine.engine.trust.trust_folder import read_trust
+from drengine.estate.check_findings import Todo
 from drengine.kit.config_file import load_config
 from drengine.kit.identity import read_identity
+from drengine.kit.kit import offline_view
 from drengine.kit.lock import read_lock, write_lock
 from drengine.kit.manage_people import pending_join_requests
 from drengine.kit.roles import gates_of, unfilled_roles
 from drengine.kit.storage import Folder
-from drengine.kit.unpack import lapsed_custodians
+from drengine.kit.unpack import lapsed_custodians, register_folder
+from drengine.protect.check.findings import with_kit_remedy
+from drengine.recover.planner import needed_people
 
 pytestmark = pytest.mark.slow
 
@@ -384,6 +390,7 @@ def test_a_new_laptop_needs_one_signing_key_and_no_owner_even_with_a_renewed_cer
     moved = by("laptop", "join", site.address, "--words", words, "--key", adas_key).document
     assert (moved["can_approve"], moved["can_contribute"]) == (True, False)
     assert lapsed_names(site) == ["ada"]
+    assert whom_to_call(site) == "2 custodians (ada may not be ready: change of key or machine)"
     renewed = domain_writer.certify(domain_writer.person(1).key, "renewed")
     (site.folder / "1.cer").write_bytes(renewed.certificate_pem)
     assert by("laptop", "join", *custodian(1)).document["can_contribute"]
@@ -400,6 +407,56 @@ def test_a_custodian_whose_key_fails_does_not_count_but_still_gets_a_new_signing
     assert "custodian-rekey" in joined.err
     assert by("olga", "people", "--admit", joined.document["code"]).code == 0
     assert (lapsed_names(site), (site.folder / "1.key").read_bytes()) == (["ada"], locked)
+
+
+def whom_to_call(site):
+    with site.open() as kit:
+        return needed_people._describe_custodians(kit)
+
+
+@pytest.fixture(autouse=True)
+def _patience_on_a_busy_machine(monkeypatch):
+    monkeypatch.setattr(needed_people, "_PROOFS_SECONDS", 60)
+
+
+@pytest.mark.usefixtures("adas_key")
+def test_a_request_under_a_custodians_name_is_called_unverified_until_they_join_again(
+    site, by, join
+):
+    words = by("olga", "people", "--admit", join("ben", *custodian(2))["code"]).document["words"]
+    by("namesake", "join", site.address, "--words", words, "--name", "ada")
+    why = "unverified request to join"
+    assert whom_to_call(site) == f"2 custodians (ben; ada may not be ready: {why})"
+    assert f"ada doesn't count for a quorum: {why}" in by("ben", "people", typed=("",)).out
+    with site.open() as kit:
+        assert why in with_kit_remedy(kit, Todo("custodians", "ada: never proved", "")).message
+        no_quorum = Todo("custodians", "no quorum can be reached", "", stops=True)
+        assert with_kit_remedy(kit, no_quorum).message == "no quorum is confirmed"
+        for_ceremony = read_register(register_folder(kit))
+    assert {enrolment.name for enrolment in for_ceremony.enrolments} == {"ada", "ben"}
+
+    assert by("ada", "join", *custodian(1)).document["can_contribute"]
+    listed = by("olga", "people").document
+    assert (listed["uncounted_custodians"], listed["waiting"]) == ({}, [])
+    assert whom_to_call(site) == "2 custodians (ada, ben)"
+
+
+@pytest.mark.usefixtures("adas_key")
+def test_a_proof_is_called_overdue_only_if_the_kit_responds(site, monkeypatch):
+    describe = needed_people._describe_custodians
+    unchecked = "2 custodians (ada; not checked who is ready)"
+    with site.open() as kit:
+        clock = kit.home.clock()
+        next_year_ms = clock.now_ms() + 366 * DAY_MS
+        monkeypatch.setattr(type(clock), "now_ms", lambda _: next_year_ms)
+        assert describe(kit) == "2 custodians (ada may not be ready: proof of key overdue)"
+        assert describe(offline_view(kit)) == unchecked
+
+        response = Event()
+        monkeypatch.setattr(needed_people, "uncounted_custodians", lambda _: response.wait(60))
+        monkeypatch.setattr(needed_people, "_PROOFS_SECONDS", 0)
+        assert describe(kit) == unchecked
+        response.set()
 
 
 def held(ended):

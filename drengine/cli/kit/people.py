@@ -406,6 +406,7 @@ def _people_json(kit: Kit, gates: Sequence[Gate]) -> dict[str, Any]:
         "version": kit.version.number,
         "words": kit.version.words,
         "people": [asdict(member) for member in manage_people.list_members(kit)],
+        "uncounted_custodians": manage_people.uncounted_custodians(kit),
         # Without their codes: an owner must hear those from the people themselves.
         "waiting": list(dict.fromkeys(waiting_names)),
         "need_operator_role": manage_people.starters_without_role(kit),
@@ -446,6 +447,9 @@ def _format_kit_state(listing: dict[str, Any]) -> Iterator[str]:
     yield f"\nThe words of version {listing['version']}, which verify the kit on a new machine:"
     yield f"  {listing['words']}\n"
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in listing["advice"])
+    for name, standing in (listing["uncounted_custodians"] or {}).items():
+        yield f"⚠ {name} doesn't count for a quorum: {manage_people.describe_standing(standing)}."
+        yield "  The custodian runs: drengine join --custodian-key FILE --sd-file FILE"
     for holding in listing["still_held"]:
         yield "⚠ {name} {text}:\n  {command}".format_map(holding)
     for name in listing["need_operator_role"]:

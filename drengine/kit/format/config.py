@@ -189,6 +189,11 @@ class Config:
         return parse_duration(configured) if configured else WARN_BEFORE_MS
 
     @property
+    def practise_every_ms(self) -> int:
+        """How long the daily check counts a custodian's proof."""
+        return parse_duration(self.check.get("practise_every") or "365d")
+
+    @property
     def named_servers(self) -> list[SqlServerInstance]:
         """The instances that the rows of `sql_servers` describe."""
         return list_named_servers(self.sql_servers)

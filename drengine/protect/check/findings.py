@@ -44,7 +44,7 @@ from drengine.kit.roles import gates_of, unfilled_roles
 from drengine.kit.runbooks import RunbookInUse, Runbooks
 from drengine.kit.storage import REHYDRATE, describe_archived
 from drengine.kit.survival import why_lost_with_hsm
-from drengine.kit.unpack import custody_proofs, has_unsigned_changes, lapsed_custodians
+from drengine.kit.unpack import Lapse, custody_proofs, has_unsigned_changes, lapsed_custodians
 from drengine.protect.check.drive_runbook import CheckJob
 from drengine.recover.planner.options import CATCH_UP, OPTION_RUNBOOKS, TAKE_OVER
 from drengine.runbook.types.catalogue import COMMANDS
@@ -85,18 +85,29 @@ def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
         todo = replace(
             todo, message="no quorum can be reached: no custodian has joined", stops=True
         )
+    lapsed = lapsed_custodians(kit)
+    if todo.stops and Lapse.UNVERIFIED in lapsed.values():  # their keys may still work
+        todo = replace(todo, message=todo.message.replace("can be reached", "is confirmed"))
     if todo.stops:
         advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"
     elif todo.message.endswith("not enrolled"):
         advice = ". ".join([*enrolment_advice(kit.content), advice])
     # The runbook gets no proof of these custodians, and can't know why.
-    for enrolment in lapsed_custodians(kit):
+    for enrolment, lapse in lapsed.items():
         if todo.message == f"{enrolment.name}: never proved":
             text = f"{enrolment.name} doesn't count for a quorum since a change of key or machine"
             advice = (
                 f"The custodian runs '{_JOIN}', and reads any new code to an owner, who runs"
                 " 'drengine people'. If the key is lost: drengine explain custodian-rekey"
             )
+            if lapse is Lapse.UNVERIFIED:
+                text = (
+                    f"{enrolment.name} doesn't count for a quorum since an unverified request to"
+                    " join under that name"
+                )
+                advice = (
+                    f"If the custodian didn't send it, check who can write to the kit. {advice}"
+                )
             return replace(todo, message=text, advice=advice)
     return replace(todo, advice=advice)
 

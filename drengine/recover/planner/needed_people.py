@@ -4,19 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from typing import Final
 
+from drengine.azure.blocking_calls import DaemonThreads
 from drengine.common.errors import DrError
 from drengine.engine.trust.approvers import END_OF_TIME_MS, who_may_approve
 from drengine.estate.access.chain import (
     Repairer,
 )
 from drengine.estate.consumers.kinds import SWITCHED
-from drengine.kit.format.members import custodians
+from drengine.kit.format.members import share_holders
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.identity import read_identity
-from drengine.kit.kit import Kit, offline_view
-from drengine.kit.manage_people import KitMember, list_members
+from drengine.kit.kit import Kit, offline_view, silent_view
+from drengine.kit.manage_people import (
+    KitMember,
+    describe_standing,
+    list_members,
+    uncounted_custodians,
+)
 from drengine.recover.planner.compare_options import will_be_true
 from drengine.recover.planner.find_options import RecoverySituation
 from drengine.recover.planner.options import (
@@ -30,6 +37,8 @@ from drengine.runbook.loading.extension_gates import with_gates_of
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import Gate, Runbook, RunClass, Step
 
+_PROOFS_SECONDS: Final = 3.0
+"""How long to wait for the custodians' proofs. A slow kit must not delay a recovery."""
 _SWITCH_GATE: Final = "approve-switch"
 _ONLY_IF_LATE: Final = "${inputs.found_late}"
 """The condition of a gate that is reached only for instances that are found during the run."""
@@ -190,9 +199,25 @@ def _describe_combiner_and_witness(kit: Kit | None) -> str:
 
 
 def _describe_custodians(kit: Kit | None) -> str:
-    """Return a phrase with the quorum and the custodians' names, as far as the kit has them."""
+    """Return a phrase with the quorum and the custodians' names, as far as the kit has them.
+
+    Those whom the daily check wouldn't count come last. They may still be able to contribute.
+    """
     if kit is None or not kit.content.domain:
         return "custodians"
-    names = ", ".join(sorted({person.name for person in custodians(kit.content.people).values()}))
+    reading = DaemonThreads().submit(copy_context().run, uncounted_custodians, silent_view(kit))
+    uncounted = None
+    with suppress(DrError, TimeoutError):
+        uncounted = reading.result(_PROOFS_SECONDS)
+    holders = {holder.name for holder in share_holders(kit.content.people, kit.content.domain)}
+    doubts = [
+        f"{name} may not be ready: {describe_standing(standing)}"
+        for name, standing in (uncounted or {}).items()
+    ]
+    parts = [
+        ", ".join(sorted(holders.difference(uncounted or ()))),
+        "not checked who is ready" if uncounted is None else "; ".join(doubts),
+    ]
+    names = "; ".join(filter(None, parts))
     quorum = f"{kit.content.domain['required']} custodians"
     return f"{quorum} ({names})" if names else quorum
