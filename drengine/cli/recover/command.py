@@ -265,7 +265,7 @@ def _write_plan_only(operator: TerminalOperator, request: RecoverRequest, *, no_
     elif operator.has_out:
         reason = "--out was given. To start the recovery, run it at a terminal without --out"
     elif no_kit:
-        reason = "--no-kit was given. To start the recovery, run it at a terminal without --no-kit"
+        reason = "--no-kit was given. It then prints the command that starts the plan"
     elif not operator.can_ask:
         reason = (
             "its input or output isn't a terminal. To start the recovery, run it at a terminal"
