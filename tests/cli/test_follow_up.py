@@ -190,6 +190,18 @@ def inventory_file(folder: Path, day: str, name: str = "lost", **members: Any) -
     return path
 
 
+@pytest.mark.parametrize(("day", "is_used"), [("11-30", True), ("12-01", True), ("12-02", False)])
+def test_nothing_is_restored_from_an_inventory_that_is_newer_than_the_incident(
+    story, recovery, tmp_path, day, is_used
+):
+    own = inventory_file(tmp_path, day, hsm={"name": "lost", "id": f"{GROUP}/providers/x"})
+    store = story(SECOND).store
+    file = {"path": str(own), "sha256": store.put_object(own.read_bytes())}
+    inputs = filled(recovery(inputs={**INPUTS, "inventory": file}))
+    assert ("inventory" in inputs, inputs["resource_group"]) == (is_used, GROUP)
+    assert recoveries_without_inventory(store, FIRST) == ([] if is_used else [FIRST])
+
+
 @pytest.mark.parametrize(("day", "name", "roles"), [("11-01", "lost", []), ("12-02", "new", None)])
 def test_a_given_inventory_hides_nothing_and_fills_gaps_only_if_it_is_from_before_the_loss(
     story, recovery, tmp_path, day, name, roles

@@ -6,7 +6,11 @@ from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext
 from drengine.actions.hsm.network import needs_endpoint
-from drengine.actions.lookup.inventory import inventory_if_any, inventory_reference
+from drengine.actions.lookup.inventory import (
+    inventory_if_any,
+    inventory_reference,
+    is_after_incident,
+)
 from drengine.estate.complete_inventory import summarize_kept
 
 
@@ -38,8 +42,13 @@ async def observe_kept_values(ctx: StepContext) -> dict[str, Any]:
     """Return a sentence on the inventory's values that were copied from an earlier inventory.
 
     They could not be read when this one was taken. `summary` is empty if there are none.
+    `taken_late_at` is the inventory's time, and is present only if the incident had begun by then.
     """
-    return {"summary": summarize_kept(inventory_if_any(ctx))}
+    inventory = inventory_if_any(ctx)
+    fact = {"summary": summarize_kept(inventory)}
+    if is_after_incident(inventory, ctx.inputs):
+        fact["taken_late_at"] = inventory["taken_at"]
+    return fact
 
 
 async def observe_external_keys(ctx: StepContext) -> list[dict[str, Any]]:
@@ -59,6 +68,6 @@ FACTS: Final = (
         reads=("hsm.network", "inventory", "public_access"),
     ),
     FactSpec("inventory", observe_inventory, reads=("inventory",)),
-    FactSpec("kept-values", observe_kept_values, reads=("inventory",)),
+    FactSpec("kept-values", observe_kept_values, reads=("incident_at", "inventory")),
     FactSpec("external-keys", observe_external_keys, reads=("inventory",)),
 )

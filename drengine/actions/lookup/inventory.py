@@ -194,3 +194,11 @@ def _parse_whole_number(text: str) -> int:
     if not float(text).is_integer():
         raise ValueError(f"it has the number {text[:20]} where only whole ones are allowed")
     return int(float(text))
+
+
+def is_after_incident(inventory: Inventory, inputs: JsonObject) -> bool:
+    """Whether an inventory is known to be newer than a run's input `incident_at`."""
+    incident_ms = instant_ms(inputs.get("incident_at"))
+    taken_ms = instant_ms(inventory.get("taken_at")) or 0
+    # The time of an incident is rounded down to the second.
+    return incident_ms is not None and taken_ms // 1000 > incident_ms // 1000

@@ -23,7 +23,7 @@ def has_inventory(facts: JsonObject, ctx: RuleContext) -> Findings:
     # Warns if the plan has no inventory, and names what can't be compared as a result.
     del facts
     if ctx.inputs.get("inventory"):
-        return (ok("compared", "an inventory records the state before the loss"),)
+        return (ok("compared", "the result is compared with an inventory"),)
     uncompared = ", ".join(_uncompared_settings(ctx))
     text = (
         "without an inventory, these can't be compared with their state before the loss:"
@@ -54,14 +54,21 @@ def _uncompared_settings(ctx: RuleContext) -> Iterator[str]:
 
 
 def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
-    """The inventory's values were read when it was taken. This only warns; it never blocks."""
+    """The inventory's values were read when it was taken, before the incident. This only warns."""
     # Warns of the values that couldn't be read when the inventory was taken, and were copied
-    # ("kept") from an earlier one. Without such values there is no finding.
+    # ("kept") from an earlier one. Usually there is no finding.
     del ctx
-    summary = facts["kept-values"]["summary"]
-    if not summary:
-        return ()
-    return (warn("kept-values", summary, "The recovery doesn't know of later changes to these."),)
+    rule, findings = "kept-values", []
+    if summary := facts["kept-values"]["summary"]:
+        findings.append(warn(rule, summary, "The recovery doesn't know of later changes to these."))
+    if taken_at := facts["kept-values"].get("taken_late_at"):
+        text = (
+            f"the inventory of {taken_at} is from after the incident began, so it may include the"
+            " damage or an intruder's changes"
+        )
+        advice = "Check each role, identity and network setting that this run takes from it."
+        findings.append(warn(rule, text, advice))
+    return tuple(findings)
 
 
 def like_source(facts: JsonObject, ctx: RuleContext) -> Findings:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from drengine.actions.inventory.take_inventory import inventory_bytes
-from drengine.actions.lookup.inventory import parse_inventory, read_inventory
+from drengine.actions.lookup.inventory import is_after_incident, parse_inventory, read_inventory
 from drengine.actions.shapes.plan import as_discovered
 from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import Json, JsonObject
@@ -109,9 +109,16 @@ def recoveries_without_inventory(store: JournalStore, run: RunId) -> list[RunId]
 
 
 def _stored_inventory(store: JournalStore, recovery: RunId) -> JsonObject | None:
-    """Return a recovery's input `inventory`; None if it had none, or the store lacks the file."""
-    file: JsonObject | None = _inputs_of(store, recovery).get("inventory")
-    return file if file and store.has_object(file["sha256"]) else None
+    """Return a recovery's input `inventory`; None if it had none, or the store lacks the file.
+
+    One from after the incident began doesn't count: it lacks what was lost by then, and may have an
+    intruder's roles and settings, which a follow-up run would restore.
+    """
+    inputs = _inputs_of(store, recovery)
+    file: JsonObject | None = inputs.get("inventory")
+    if not (file and store.has_object(file["sha256"])):
+        return None
+    return None if is_after_incident(read_inventory(store, file), inputs) else file
 
 
 def _proved_recoveries(store: JournalStore) -> list[KnownRun]:
@@ -385,9 +392,10 @@ def _inherited_inputs(store: JournalStore, run: RunId) -> dict[str, Json]:
     hsm_id = deleted.get("hsm_id") if deleted else None
     inventory = inputs.get("inventory")
     if inventory and store.has_object(inventory["sha256"]):
-        # The daily check may have replaced the file since, so the stored copy is used.
-        values["inventory"] = str(store.object_path(inventory["sha256"]))
         hsm_id = hsm_id or read_inventory(store, inventory)["hsm"].get("id")
+    if file := _stored_inventory(store, run):
+        # The daily check may have replaced the file since, so the stored copy is used.
+        values["inventory"] = str(store.object_path(file["sha256"]))
     hsm_id = hsm_id or _triaged_hsm_id(store, run)
     values["resource_group"] = values["resource_group"] or group_of(hsm_id)
     return values

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
+from drengine.actions.facts import from_inventory
 from drengine.actions.rules.catalogue import RULES
 from drengine.estate.complete_inventory import summarize_kept
 from drengine.recover.planner.options import OPTION_RUNBOOKS
@@ -28,6 +31,20 @@ def test_an_unreadable_instance_and_a_stopped_one_are_one_warning_with_their_dat
         "the inventory keeps values that were last read on 2026-12-31: mi-a;"
         " on 2027-02-01: mi-b (databases, keys)"
     )
+
+
+@pytest.mark.parametrize(
+    ("incident_at", "warnings"),
+    [("2027-01-01T01:59:59Z", 1), ("2027-01-01T02:00:00Z", 0), (None, 0)],
+)
+async def test_an_inventory_from_after_the_incident_began_is_a_warning(
+    monkeypatch, incident_at, warnings
+):
+    inventory = {"taken_at": "2027-01-01T02:00:00.900Z"}
+    monkeypatch.setattr(from_inventory, "inventory_if_any", lambda _: inventory)
+    fact = await from_inventory.observe_kept_values(Mock(inputs={"incident_at": incident_at}))
+    findings = RULES["kept-values"].check({"kept-values": fact}, None)
+    assert [finding.severity for finding in findings] == [Severity.WARN] * warnings
 
 
 @pytest.mark.parametrize("name", OPTION_RUNBOOKS)
