@@ -35,6 +35,7 @@ class Trait(StrEnum):
     UNCHECKED_COMMAND = "unchecked-command"  # only its exit code shows that a command worked
     COUNTS_INACCESSIBLE = "counts-inaccessible"  # the count of databases that each step repeats
     PAST_AUTO_HEAL = "past-auto-heal"  # databases have missed the auto-heal window
+    LATE_INVENTORY = "late-inventory"  # the inventory is from after the incident began
     NEEDS_STATE_DIRECTORY = "needs-state-directory"  # its advice works only on this machine
 
     # Records that stop or end a run

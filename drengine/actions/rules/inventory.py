@@ -12,6 +12,7 @@ from drengine.actions.rules.contract import DOCS, RECOVERY, Rule, RuleContext, r
 from drengine.actions.shapes.placement import LikeSource
 from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Cause
+from drengine.common.traits import Trait
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import ANNOUNCES, PRINCIPALS, Finding, Findings, ok, warn
 
@@ -67,7 +68,7 @@ def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
             " damage or an intruder's changes"
         )
         advice = "Check each role, identity and network setting that this run takes from it."
-        findings.append(warn(rule, text, advice))
+        findings.append(warn(rule, text, advice).with_traits(Trait.LATE_INVENTORY))
     return tuple(findings)
 
 

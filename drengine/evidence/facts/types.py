@@ -716,6 +716,12 @@ class EvidenceFacts:
         return bool(self.keys) and not (self.key_inventory or self.inputs.get("inventory"))
 
     @property
+    def has_late_inventory(self) -> bool:
+        """Whether its inventory is from after the incident began, and so can't show every loss."""
+        findings = (finding for gate in self.gates for finding in gate.findings)
+        return any(Trait.LATE_INVENTORY in finding.traits for finding in findings)
+
+    @property
     def restore_blobs(self) -> tuple[DeliveryFacts, ...]:
         """The accepted deliveries of a restore blob, the file that a custodians' ceremony creates.
 

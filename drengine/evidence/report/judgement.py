@@ -232,7 +232,12 @@ def _list_remarks(
     elif recovery.rto.reached is Reached.MET and not recovery.inputs.get("incident_at"):
         yield "Unchecked", "The RTO was met by this run alone; any outage before it isn't counted."
     lacks_comparison = standing.comparison and not standing.is_compared
-    if lacks_comparison and recovery.inputs.get("inventory"):
+    if recovery.has_late_inventory:
+        yield (
+            "Unchecked",
+            "The recovery's inventory is newer than the incident, and may hide losses.",
+        )
+    elif lacks_comparison and recovery.inputs.get("inventory"):
         yield "Unchecked", "An earlier recovery had no inventory, so its losses are unknown."
     elif lacks_comparison:
         compared = "keys, roles, network rules and settings"

@@ -302,7 +302,7 @@ def count_present_databases(
 
 def has_lost_nothing(facts: EvidenceFacts) -> bool:
     """Whether a recovery checked its databases and keys for losses, and found none."""
-    if facts.verdict is not Verdict.RECOVERED:
+    if facts.verdict is not Verdict.RECOVERED or facts.has_late_inventory:
         return False
     if any(losses_of(facts)) or facts.lost_copies:
         return False

@@ -15,6 +15,7 @@ from support.recovery_journals import INCIDENT, LOCK, RECOVERY
 from support.recovery_stories import KEYS
 from unit.recover.incident.incident_home import incident_home, report_text
 
+from drengine.actions.rules.inventory import kept_values
 from drengine.cli.lab.drill_screen import DrillScreen
 from drengine.cli.recover.show_end import show_end
 from drengine.cli.runs.status_result import render_status
@@ -22,6 +23,7 @@ from drengine.drills.drill import DrillResult
 from drengine.engine.state.records import RecordType
 from drengine.engine.state.tasks import JobKind, ManualTask, store_tasks
 from drengine.estate.recovery.outside_work import OutsideWork
+from drengine.evidence.facts.json_fields import findings
 from drengine.evidence.report import judgement
 from drengine.runbook.types.catalogue import READ_COMMAND
 from drengine.runs.history.planned_steps import planned_steps
@@ -243,6 +245,20 @@ def test_only_a_recovery_without_an_inventory_is_said_to_have_none(incident_home
     ended = verdict_of(estate.store, read_run(estate.store, recovery.run))
     (line,) = ended.judgement.remark_lines
     assert line.startswith(f"Unchecked: {remark}")
+
+
+def test_an_inventory_that_is_newer_than_the_incident_does_not_show_that_nothing_was_lost(
+    incident_home,
+):
+    estate = incident_home.estate
+    facts = estate.facts(estate.finish(recover(estate, inventory={"sha256": "0" * 64})))
+    protected = judgement.Standing("protected", is_protected=True)
+    assert judgement.judge([facts], protected).has_lost_nothing
+    (warning,) = kept_values({"kept-values": {"summary": "", "taken_late_at": INCIDENT}}, Mock())
+    gate = Mock(facts={}, findings=findings({"findings": [warning.to_json()]}, "gate"))
+    result = judgement.judge([replace(facts, gates=(gate,))], protected)
+    assert not result.has_lost_nothing
+    assert [label for label, _ in result.remarks] == ["Unchecked"]
 
 
 def test_a_key_that_may_be_soft_deleted_is_named_but_not_called_lost(incident_home):
