@@ -283,6 +283,9 @@ async def recheck_wait(active_run: RunContext, step_id: str) -> int | None:
                 if active_run.outside_work:  # so a later repair is known to be later than this
                     await active_run.outside_work.check_step(ctx, step.action, Absent(""))
                 return active_run.env.clock.now_ms() + int(recorded["recheck_ms"])
+    # The new attempt must not reuse responses from before this change. Their age doesn't rule that
+    # out: the monotonic clock ignores a machine's sleep, and a lab's faster time.
+    active_run.read_backs.clear()
     return None
 
 
