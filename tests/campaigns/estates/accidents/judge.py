@@ -33,7 +33,7 @@ _EXPLAINED_BY = {
 }
 """The disasters after which a kind of cause is true. Other kinds say no more than their link."""
 _CAUSE_ON_SCREEN = re.compile(r"(?m)^ *✗ (Identity|Network|HSM|Role|Key) ")
-_IDENTITY_CHANGED = "sql.UpsertManagedServer.succeeded"
+_IDENTITY_CHANGED = ("sql.UpsertManagedServer.succeeded", "sql.UpsertLogicalServer.succeeded")
 _ROUNDING_MS = 1000
 
 
@@ -89,7 +89,7 @@ def false_outside_work(
         theirs = [
             call for call in calls if call["principal"] not in (operator, None) and call["effect"]
         ]
-        done = [*theirs, *(call for call in calls if call["effect"] == _IDENTITY_CHANGED)]
+        done = [*theirs, *(call for call in calls if call["effect"] in _IDENTITY_CHANGED)]
         if work["action"] == UNDELETE:
             theirs = list_requests(theirs, UNDELETE)
             done = [call for call in calls if call["effect"] == "hsm.recover.done"]

@@ -183,9 +183,11 @@ class _AccidentStage:
             return  # from there, nothing can prove every key, or take the closing backup
         result, hsm = operator.read_result(), self._azure.spec.source_hsm
         # Without a key role, the follow-up run can't confirm a disk's key, and says so.
-        if not (self._accident.is_only_administrator and "not confirmed: " in result):
+        if not (self._accident.is_only_administrator and "key not confirmed" in result):
             yield from incident_judge.false_counts(result, truth, hsm)
             yield from incident_judge.false_headline(result, truth, hsm)
+        if not operator.journal.recoveries and "needed versions of these keys" in screens:
+            return  # no consumer was known to be down, so `recover` printed a command instead
         # A new inventory needs a role for all keys, which no repair grants.
         can_protect = self._has_kit and not self._accident.is_only_administrator
         if operator.journal.open_runs or (can_protect and self._played.ending != "protected"):
