@@ -154,14 +154,23 @@ def _find_consumers_for_triage(
     session: RecoverySession, recovery: KnownRun, azure: AzureState
 ) -> set[str]:
     """Return the ids of the consumers that need a triage, even if the recovery left them down."""
-    diagnosis = replace(azure, repairs=session.request.switches_consumers).diagnosis
+    azure = replace(azure, repairs=session.request.switches_consumers)
+    diagnosis, reading = azure.diagnosis, azure.access
     causes = [(consumer.id, cause) for cause in diagnosis.causes for consumer in cause.consumers]
     if recovery.source != recovery.target:
         # Azure accepts a switch to another HSM only with a key that works, so this cause is new.
         return {consumer_id for consumer_id, cause in causes if cause.link is not Link.NETWORK}
+    repairable = {consumer_id for consumer_id, _ in causes}
+    if reading and azure.repairs and azure.operator.may_assign(reading):
+        # Only a triage gives an administrator the temporary roles that show a key's state.
+        repairable |= {
+            access.resource.id
+            for access in reading.consumers
+            if reading.find_key(access.key_in_use).unread
+        }
     # A triage that can't end the outage would keep `recover` from ever restoring the protection.
     manual = {consumer_id for consumer_id, cause in causes if cause.repairer is not Repairer.RUN}
-    return {consumer_id for consumer_id, _ in causes} - manual
+    return repairable - manual
 
 
 def _turn_to_new_outage(

@@ -12,10 +12,12 @@ from drengine.cli.recover.show_end import describe_bundles
 from drengine.common.errors import GuardError, InputError
 from drengine.engine.core.commands import StopReason
 from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
-from drengine.estate.azure_resources import Consumer
+from drengine.estate.access.reading import Barrier, KeyRead, RolesRead, Unread
+from drengine.estate.azure_resources import Consumer, RoleAssignment
 from drengine.estate.consumers.key_state import HasKey
 from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE
 from drengine.estate.consumers.outage import InaccessibleDatabase
+from drengine.estate.hsm.roles import ADMINISTRATOR
 from drengine.estate.recovery.follow_up import accepted_missing_ids
 from drengine.evidence.corrective_actions_store import read_details
 from drengine.host.home import bundle_folder
@@ -346,6 +348,25 @@ def test_a_consumer_that_a_repair_left_down_gets_another_once_a_run_can_remove_t
     monkeypatch.setattr(new_outage, "read_hsm", lambda *_: with_disks(cause))
     monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
     session.request = replace(session.request, switches_consumers=is_attended)
+    session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
+    assert new_outage.read_health(session, RECOVERY) is health
+
+
+@pytest.mark.parametrize(
+    ("administrator", "health"), [("olga", Health.NEW_OUTAGE), ("sam", Health.SERVES)]
+)
+def test_an_administrator_gets_another_repair_for_a_key_that_needs_a_role_to_be_read(
+    session, monkeypatch, administrator, health
+):
+    azure = with_disks("down")
+    azure.where.principal = "olga"
+    key = KeyRead(azure.access.keys[0].uri, Unread(Barrier.ROLE, "403"))
+    own_role = RoleAssignment("own", "/", ADMINISTRATOR, administrator)
+    roles = RolesRead((*azure.access.roles.assignments, own_role))
+    azure = replace(azure, access=replace(azure.access, keys=(key,), roles=roles))
+    monkeypatch.setattr(new_outage, "read_hsm", lambda *_: azure)
+    monkeypatch.setattr(new_outage, "read_left_without_key", lambda *_: {"/disks": HasKey.NO})
+    session.request = replace(session.request, switches_consumers=True)
     session.runs = [RECOVERY, replace(FOLLOW_UP, is_over=True)]
     assert new_outage.read_health(session, RECOVERY) is health
 
