@@ -51,6 +51,7 @@ from drengine.estate.azure_resources import (
 )
 from drengine.estate.consumers.database_status import list_without_server_key
 from drengine.estate.consumers.key_state import (
+    NO_OWN_ROLE,
     ConsumerReading,
     HsmRoster,
     KeyState,
@@ -340,7 +341,12 @@ class KeyStateReader:
             has_role, why_unknown = decide_role(
                 consumer, access.roles, roles_before, self._no_groups, was_switched=was_switched
             )
-        reading = replace(reading, has_role=has_role, unproved=access.unread or why_unknown)
+        reading = replace(
+            reading,
+            has_role=has_role,
+            has_no_own_role=why_unknown == NO_OWN_ROLE,
+            unproved=access.unread or why_unknown,
+        )
         return await self._add_diagnosis(reading, consumer, hsm, access)
 
     async def _add_diagnosis(

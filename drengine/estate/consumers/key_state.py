@@ -168,6 +168,7 @@ class ConsumerReading:
             empty if it can.
         key_version: the version that was checked.
         has_role: whether its identity has a role on the production HSM that allows using the key.
+        has_no_own_role: `has_role` is unknown, because only a group can have given it the role.
         unproved: why `key_problem` or `has_role` is not known.
         missing_region: its region, if it needs the production HSM there and the HSM isn't there.
         passes_firewall: whether the firewall of the production HSM admits it.
@@ -191,6 +192,7 @@ class ConsumerReading:
     only_names_hsm: bool = False
     not_online: tuple[tuple[str, str], ...] = ()
     identity_problem: str = ""
+    has_no_own_role: bool = False
     remedy: Remedy | None = None
 
 
@@ -207,7 +209,7 @@ def decide_key_state(reading: ConsumerReading, homes: HsmRoster) -> KeyState:
         key_problem=reading.key_problem or "",
         key_version=reading.key_version,
         has_inaccessible=bool(reading.inaccessible),
-        has_no_own_role=reading.unproved == NO_OWN_ROLE,
+        has_no_own_role=reading.has_no_own_role,
         remedy=reading.remedy,
     )
 
@@ -273,8 +275,10 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
         return Cause.NO_REGION, f"the HSM isn't in its region, {reading.missing_region}"
     if reading.passes_firewall is None:
         return Cause.ACCESS_NOT_PROVED, "it may need trusted services, which the HSM doesn't admit"
-    why = f": {reading.unproved}" if reading.unproved else ""
-    if reading.key_problem is None:
+    # A role that seems to be missing is a better lead than a key that couldn't be read.
+    unproved = NO_OWN_ROLE if reading.has_no_own_role else reading.unproved
+    why = f": {unproved}" if unproved else ""
+    if reading.key_problem is None and not reading.has_no_own_role:
         return Cause.KEY_NOT_PROVED, f"its key version could not be checked{why}"
     if reading.has_role is None:
         return Cause.ROLE_NOT_PROVED, f"the role of its identity could not be checked{why}"

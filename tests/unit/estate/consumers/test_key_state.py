@@ -116,3 +116,8 @@ def test_an_inaccessible_server_whose_key_is_unread_may_need_more_than_a_revalid
     unread = ConsumerReading(ON_NEW, inaccessible=("shop",), unproved="403")
     assert "couldn't be checked" in decide_key_state(unread, MOVED).reason
     assert "checked" not in decide_key_state(replace(unread, key_problem=""), MOVED).reason
+
+
+def test_an_unread_key_does_not_hide_that_the_identity_has_no_role_of_its_own():
+    state = decide_key_state(ConsumerReading(ON_NEW, unproved="403", has_no_own_role=True), MOVED)
+    assert (state.cause, state.answer) == (Cause.ROLE_NOT_PROVED, UNKNOWN)
