@@ -116,7 +116,13 @@ def up(
 def _age_estate(lab: LabHome) -> None:
     """Advance the clock, and wait for the jobs of that time, so that no disaster precedes them."""
     LabHomeClock(lab.clock).set(advance_ms=_ESTATE_AGE_MS)
-    deadline = time.monotonic() + START_SECONDS
+    wait_for_due_jobs(lab.root, START_SECONDS)
+
+
+def wait_for_due_jobs(home: Path, longest_seconds: float = 10.0) -> None:
+    """Wait until a running lab has done what is due. With a fast clock, it may never catch up."""
+    lab = LabHome(home.resolve())
+    deadline = time.monotonic() + longest_seconds
     while late_seconds(lab.root) and lab.is_running() and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
 

@@ -1,0 +1,16 @@
+"""What happens during the time that `lab clock --advance` skips has happened when it returns."""
+
+import pytest
+
+from drengine.cli.main import run
+from drengine.lab import commands
+
+pytestmark = pytest.mark.slow
+
+
+def test_databases_without_a_key_are_inaccessible_as_soon_as_the_clock_was_advanced(own_lab):
+    commands.set_clock(own_lab.home, speed=0)
+    commands.disaster(own_lab.home, "access-revoked", "sqlmi-c")
+    assert run(["lab", "clock", "--home", str(own_lab.home), "--advance", "660"]) == 0
+    effects = [call["effect"] for call in commands.log(own_lab.home)]
+    assert effects.count("sql.database.inaccessible") == 2
