@@ -85,7 +85,7 @@ def scan_command(
     from drengine.cli.check.scan_screen import show_progress, show_scan  # noqa: PLC0415
     from drengine.host.home import Home  # noqa: PLC0415
     from drengine.host.sign_in import SignIn  # noqa: PLC0415
-    from drengine.protect.scan.read import ScanScope  # noqa: PLC0415
+    from drengine.present.read import ScanScope  # noqa: PLC0415
     from drengine.protect.scan.run import scan_tenant  # noqa: PLC0415
 
     if hsm and vault:

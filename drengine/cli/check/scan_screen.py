@@ -16,8 +16,8 @@ from drengine.common.shell import text_for_lab
 from drengine.common.text import format_count
 from drengine.estate.access.chain import Link, LinkState
 from drengine.estate.recovery.rows import abbreviate
+from drengine.present.read import Progress
 from drengine.protect.scan.findings import Level, ScanFinding
-from drengine.protect.scan.read import Progress
 from drengine.protect.scan.result import Dependency, ScanResult
 
 _SCREEN_ROWS: Final = 30

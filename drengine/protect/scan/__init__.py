@@ -1,5 +1,5 @@
 """Show what depends on which key in a tenant, with only the role Reader: `run`.
 
-`read` fills the records of `reading`, `findings` judges them, and `requests` keeps account of what
-Azure has responded.
+The package `present` reads the tenant. `findings` and `unchecked` judge that, and `result` holds
+what the screen, the page and JSON show.
 """

@@ -34,7 +34,7 @@ from drengine.estate.known_dates import (
     KnownDate,
     date_warnings,
 )
-from drengine.protect.scan.reading import (
+from drengine.present.reading import (
     KeyUser,
     StoreReading,
     TenantReading,

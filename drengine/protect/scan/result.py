@@ -14,9 +14,9 @@ from drengine.estate.access.reading import key_name
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.estate.recovery.rows import abbreviate
 from drengine.estate.stopped_consumers import is_stopped
+from drengine.present.reading import StoreReading, TenantReading
+from drengine.present.requests import RequestKind
 from drengine.protect.scan.findings import Level, ScanFinding, identify_cause, list_findings
-from drengine.protect.scan.reading import StoreReading, TenantReading
-from drengine.protect.scan.requests import RequestKind
 from drengine.protect.scan.unchecked import is_limit, list_unchecked
 
 _HURRY: Final = "Don't restart or fail over what is broken. Auto-heal ends after 30 minutes."

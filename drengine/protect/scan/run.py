@@ -15,8 +15,8 @@ from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
 from drengine.host.record_answers import current_listener
 from drengine.host.sign_in import SignIn
-from drengine.protect.scan.read import Progress, ScanScope, TenantReader
-from drengine.protect.scan.requests import RequestAccount, Tolerant
+from drengine.present.read import Progress, ScanScope, TenantReader
+from drengine.present.requests import RequestAccount, Tolerant
 from drengine.protect.scan.result import ScanResult, judge_tenant
 
 _QUERY: Final = "/providers/Microsoft.ResourceGraph/resources"

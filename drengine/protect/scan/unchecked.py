@@ -15,8 +15,8 @@ from drengine.estate.access.vault_role import is_known_to_wrap
 from drengine.estate.consumers.key_users import gap_text
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR
+from drengine.present.reading import StoreReading, TenantReading
 from drengine.protect.scan.findings import Level, ScanFinding
-from drengine.protect.scan.reading import StoreReading, TenantReading
 
 _GRANT = "az role assignment create --role {} --assignee-object-id {} --scope {}"
 _RETRY = "Scan again later; --details shows each kind of request."

@@ -12,7 +12,7 @@ from drengine.cli.check.scan_screen import render_first_screen, show_scan
 from drengine.cli.layout import Layout
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.azure_resources import Database, FailoverGroup, InstanceKey, KeyVersion
-from drengine.protect.scan.reading import (
+from drengine.present.reading import (
     KeyUser,
     StoreReading,
     TenantReading,

@@ -41,7 +41,7 @@ from drengine.estate.consumers.database_listing import find_refusal
 from drengine.estate.consumers.key_users import KeyUsers, gap_text
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.estate.stopped_consumers import is_stopped
-from drengine.protect.scan.reading import (
+from drengine.present.reading import (
     KeyUser,
     StoreReading,
     TenantReading,
