@@ -157,18 +157,38 @@ def _record_hsm_outage(tx: Tx, target: str) -> dict[str, Any]:
     return {"target": name}
 
 
+def _parse_region(tx: Tx, target: str) -> tuple[str, set[str]]:
+    """Return the region and the parts of `[REGION][:PART,…]`; a 400 for an unknown part.
+
+    The defaults are the source HSM's region, and all its parts.
+    """
+    region, _, names = target.partition(":")
+    parts = set(names.lower().split(",") if names else regions.PARTS)
+    if not parts.issubset(regions.PARTS):
+        raise LabFault(400, "BadParameter", f"A region's parts are {', '.join(regions.PARTS)}.")
+    return region_key(region or str(_read_estate(tx).get("location", ""))), parts
+
+
 def _lose_region(tx: Tx, target: str) -> dict[str, Any]:
-    """Start an outage of the region `target`, by default the source HSM's region."""
-    region = region_key(target or str(_read_estate(tx).get("location", "")))
-    tx.put(regions.OUTAGE, region, {"since_ms": tx.now_ms})
+    """Start an outage of a region, or of some of its parts."""
+    region, parts = _parse_region(tx, target)
+    back = [
+        part for part in regions.PARTS if not (part in parts or regions.is_down(tx, region, part))
+    ]
+    tx.put(regions.OUTAGE, region, {"since_ms": tx.now_ms, "back": back})
     return {"target": region}
 
 
 def _restore_region(tx: Tx, target: str) -> dict[str, Any]:
-    """End the outage of the region `target`, by default the source HSM's; a 409 if it is up."""
-    region = region_key(target or str(_read_estate(tx).get("location", "")))
-    if not tx.delete(regions.OUTAGE, region):
-        raise LabFault(409, "Conflict", f"The region '{region}' is not lost.")
+    """End the outage of a region, or of some of its parts; a 409 if the region is up."""
+    region, parts = _parse_region(tx, target)
+    is_up = LabFault(409, "Conflict", f"The region '{region}' is not lost.")
+    outage = tx.require(regions.OUTAGE, region, is_up)
+    back = parts.union(outage.get("back", ()))
+    if back.issuperset(regions.PARTS):
+        tx.delete(regions.OUTAGE, region)
+    else:
+        tx.put(regions.OUTAGE, region, {**outage, "back": sorted(back)})
     return {"target": region}
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from drengine.common.errors import DrError
 from drengine.lab import commands
 
 pytestmark = pytest.mark.slow
@@ -101,6 +102,29 @@ def test_other_regions_and_global_providers_respond(failing: Any, resource: str)
 def test_a_list_that_needs_the_lost_region_fails(failing: Any, kind: str) -> None:
     status, document = send(failing, "GET", path(failing, kind, group=""))
     assert (status, document["error"]["code"]) == (502, "ProviderError")
+
+
+def test_a_region_returns_in_parts_and_can_go_again(own_lab: Any) -> None:
+    def read_statuses() -> list[int]:
+        names = (
+            f"{INSTANCES}/sqlmi-a",
+            f"{HSMS}/contoso--hsm",
+            f"{IDENTITIES}/contoso-dr-identity",
+        )
+        return [send(own_lab, "GET", path(own_lab, name))[0] for name in names]
+
+    for kind, target, statuses in (
+        ("region-lost", "westeurope", [503, 503, 503]),
+        ("region-back", "westeurope:sql", [200, 503, 503]),
+        ("region-back", ":other,vault", [200, 503, 200]),
+        ("region-lost", "westeurope:sql", [503, 503, 200]),
+        ("region-back", "westeurope", [200, 200, 200]),
+        ("region-lost", "westeurope:hsm", [200, 503, 200]),
+    ):
+        commands.disaster(own_lab.home, kind, target)
+        assert read_statuses() == statuses, (kind, target)
+    with pytest.raises(DrError, match="sql, hsm, vault, other"):
+        commands.disaster(own_lab.home, "region-back", "westeurope:disks")
 
 
 def test_a_list_can_omit_the_lost_region_instead(hanging: Any) -> None:

@@ -282,7 +282,7 @@ def disaster_command(*, home: Path, kind: str, target: str, output_format: str) 
       standby-built                no disaster: the source HSM gets a standby
       standby-apart                the same, in the standby's subscription
       instance-added               --target [SUBSCRIPTION/]NAME: a new consumer of the HSM
-      region-lost  region-back     --target REGION
+      region-lost  region-back     --target REGION[:PART,…]; parts: sql, hsm, vault, other
       key-deleted  key-disabled    --target KEY
       key-expired                  --target KEY; also key-not-yet-valid, key-purged
       key-operations-removed       --target KEY can't wrap or unwrap

@@ -16,7 +16,7 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.extensions import TAGS_PATH, merge_requested_tags, respond_with_tags
 from drengine.lab.arm.subscription import require_offered, require_within_isolation_scope
 from drengine.lab.hsm import domain, network, state
-from drengine.lab.hsm.regions import require_up
+from drengine.lab.hsm.regions import HSM_PART, require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, Lab, LabCall, arm_routes
 from drengine.lab.store import Tx
@@ -117,7 +117,7 @@ def _put(call: LabCall) -> Response:
     resource = hsms.new_resource(body, _arm_id(call), call.lab.tenant)
     require_sku(resource["sku"], call.request.query.get("api-version", ""))
     require_offered(call, resource["location"])
-    require_up(call.tx, resource["location"])
+    require_up(call.tx, resource["location"], HSM_PART)
     _require_assignable(call, body, resource["location"])
     _check_quota(call, resource["location"])
     settings = call.lab.settings

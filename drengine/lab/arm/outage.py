@@ -38,6 +38,12 @@ _LIST: Final = re.compile(
 _GLOBAL_PROVIDER: Final = re.compile(
     r"/providers/Microsoft\.(Authorization|Insights)/", re.IGNORECASE
 )
+_PART_BY_PATH: Final = {
+    regions.SQL_PART: re.compile(r"/providers/Microsoft\.Sql/", re.IGNORECASE),
+    regions.HSM_PART: re.compile("/(deleted)?managedHSMs(/|$)", re.IGNORECASE),
+    regions.VAULT_PART: re.compile(r"/providers/Microsoft\.KeyVault/", re.IGNORECASE),
+}
+"""The first match decides."""
 _CHANGES: Final = frozenset({"PUT", "PATCH", "DELETE"})
 
 
@@ -45,10 +51,11 @@ def require_available(call: LabCall) -> None:
     """Raise an error if a request needs a lost region: its resource's, or its resource group's."""
     if not call.tx.count(regions.OUTAGE):
         return
-    if _is_lost(call.tx, call.request.path):
+    path = call.request.path
+    if _is_lost(call.tx, path):
         _hang_if_set(call)
-        regions.require_up(call.tx, _find_region(call.tx, call.request.path))
-    group_region = _find_group_region(call.tx, call.request.path)
+        regions.require_up(call.tx, _find_region(call.tx, path), _find_part(path))
+    group_region = _find_group_region(call.tx, path)
     if call.request.method in _CHANGES and regions.is_down(call.tx, group_region):
         call.lab.reached.add("lost_region_groups")
         if call.lab.settings.lost_region_groups == "read-only":
@@ -79,7 +86,11 @@ def filter_list(call: LabCall, response: Response) -> Response:
     available = [entry for entry in body["value"] if not _is_lost(call.tx, entry["id"])]
     # Resource Manager doesn't track deleted HSMs and vaults, so it asks every region for them.
     asks_every_region = match["type"].lower().startswith("deleted")
-    if not asks_every_region and len(available) == len(body["value"]):
+    part = _find_part(call.request.path)
+    has_outage = any(
+        regions.is_down(call.tx, region, part) for region, _ in call.tx.find(regions.OUTAGE)
+    )
+    if not (asks_every_region and has_outage) and len(available) == len(body["value"]):
         return response
     call.lab.reached.add("lost_region_lists")
     if call.lab.settings.lost_region_lists == "omit":
@@ -101,7 +112,13 @@ def _hang_if_set(call: LabCall) -> None:
 
 
 def _is_lost(tx: Tx, path: str) -> bool:
-    return regions.is_down(tx, _find_region(tx, path))
+    return regions.is_down(tx, _find_region(tx, path), _find_part(path))
+
+
+def _find_part(path: str) -> str:
+    """Return the part of a region that serves a path or resource id."""
+    parts = (part for part, pattern in _PART_BY_PATH.items() if pattern.search(path))
+    return next(parts, regions.OTHER_PART)
 
 
 def _find_region(tx: Tx, path: str) -> str:

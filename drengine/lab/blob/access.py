@@ -65,7 +65,8 @@ def has_secondary(account: dict[str, Any]) -> bool:
 
 def _is_region_down(tx: Tx, region: str) -> bool:
     # `hsm.regions` owns this record, but the HSM service depends on this package.
-    return tx.get("lab.outage", region_key(region)) is not None
+    outage = tx.get("lab.outage", region_key(region))
+    return outage is not None and "other" not in outage.get("back", ())
 
 
 def responds(tx: Tx, endpoint: str) -> bool:

@@ -78,7 +78,7 @@ def _record_write(call: LabCall, effect: str, hsm: dict[str, Any], changed_path:
     """
     state.require_writable(hsm)
     needs_primary = call.lab.settings.writes_when_primary_lost == "refuse"
-    if needs_primary and regions.is_down(call.tx, hsm["location"]):
+    if needs_primary and regions.is_down(call.tx, hsm["location"], regions.HSM_PART):
         raise LabFault(503, "ServiceUnavailable", "The primary region takes all writes.")
     call.effect, call.target = effect, f"{hsm['name']}/{changed_path}"
 

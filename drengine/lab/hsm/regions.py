@@ -17,7 +17,13 @@ from drengine.lab.settings import Settings
 from drengine.lab.store import Tx
 
 OUTAGE: Final = "lab.outage"
-"""The regions that are down, each with the time at which its outage began."""
+"""The regions that are down, each with the start of its outage and the `PARTS` that are `back`."""
+SQL_PART: Final = "sql"
+HSM_PART: Final = "hsm"
+VAULT_PART: Final = "vault"
+OTHER_PART: Final = "other"
+PARTS: Final = (SQL_PART, HSM_PART, VAULT_PART, OTHER_PART)
+"""The services of a region that can fail and return separately."""
 LAG: Final = "hsm.lag"
 """Recent writes by kind and key of a document: the writing region and the previous states."""
 REPLICATED: Final = frozenset({"hsm.key", "hsm.deletedkey", "hsm.role", "hsm.roledefinition"})
@@ -30,14 +36,15 @@ def split_host(host: str) -> tuple[str, str]:
     return name, region
 
 
-def is_down(tx: Tx, region: str) -> bool:
-    """Return whether a region is down at the moment."""
-    return tx.get(OUTAGE, region_key(region)) is not None
+def is_down(tx: Tx, region: str, part: str = OTHER_PART) -> bool:
+    """Return whether one of the `PARTS` of a region is down at the moment."""
+    outage = tx.get(OUTAGE, region_key(region))
+    return outage is not None and part not in outage.get("back", ())
 
 
-def require_up(tx: Tx, region: str | None) -> None:
-    """Raise a 503 if a region is given and is down."""
-    if region and is_down(tx, region):
+def require_up(tx: Tx, region: str | None, part: str = OTHER_PART) -> None:
+    """Raise a 503 if a region is given, and that part of it is down."""
+    if region and is_down(tx, region, part):
         raise LabFault(503, "ServiceUnavailable", f"The region '{region}' is not available.")
 
 
@@ -65,13 +72,13 @@ def serving_region(tx: Tx, host: str, caller_region: str = "") -> str | None:
             caller_region,
             *(candidate for candidate in candidates if candidate != caller_region),
         ]
-    available = [candidate for candidate in candidates if not is_down(tx, candidate)]
+    available = [candidate for candidate in candidates if not is_down(tx, candidate, HSM_PART)]
     return available[0] if available else None
 
 
 def writing_region(tx: Tx, hsm: dict[str, Any]) -> str:
     """Return the region in which an HSM's jobs write: the first that is up, else the primary."""
-    available = [region for region in regions_of(hsm) if not is_down(tx, region)]
+    available = [region for region in regions_of(hsm) if not is_down(tx, region, HSM_PART)]
     return str(available[0] if available else hsm["location"])
 
 

@@ -107,7 +107,9 @@ def load(call: LabCall) -> dict[str, Any]:
 def _does_vault_respond(tx: Tx, vault: dict[str, Any]) -> bool:
     if vault.get("outage") == READ_ONLY:
         return True
-    return vault.get("outage") != SILENT and not regions.is_down(tx, vault["location"])
+    return vault.get("outage") != SILENT and not regions.is_down(
+        tx, vault["location"], regions.VAULT_PART
+    )
 
 
 def require_writable(vault: dict[str, Any]) -> None:

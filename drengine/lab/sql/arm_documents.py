@@ -218,7 +218,9 @@ def group_body(tx: Tx, group: Doc, member: str) -> Doc:
         partner = state.instance(tx, group["primary"])
         primary, secondary = partner, local
         local_role, partner_role = "Secondary", "Primary"
-    is_suspended = any(regions.is_down(tx, instance["location"]) for instance in (local, partner))
+    is_suspended = any(
+        regions.is_down(tx, instance["location"], regions.SQL_PART) for instance in (local, partner)
+    )
     properties = {"readWriteEndpoint": group["read_write"], "readOnlyEndpoint": group["read_only"]}
     if group.get("secondary_type"):
         properties["secondaryType"] = group["secondary_type"]

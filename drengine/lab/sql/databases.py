@@ -553,7 +553,8 @@ def canary(call: LabCall) -> Response:
         raise LabFault(
             404, _UNKNOWN_DATABASE_CODE, f"Cannot open database '{name}' requested by the login."
         )
-    if regions.is_down(call.tx, state.instance(call.tx, host["instance"])["location"]):
+    region = state.instance(call.tx, host["instance"])["location"]
+    if regions.is_down(call.tx, region, regions.SQL_PART):
         raise Unreachable
     instance = state.instance(call.tx, host["instance"])
     if database["status"] != "Online" or state.state_of(instance) != state.READY:

@@ -124,7 +124,7 @@ def _check_regions_up(tx: Tx, group: state.Doc) -> SqlRefusal | None:
     """Return a refusal if a member's region is down, else None: a planned failover needs both."""
     for role in ("primary", "secondary"):
         instance = state.instance(tx, group[role])
-        if regions.is_down(tx, instance["location"]):
+        if regions.is_down(tx, instance["location"], regions.SQL_PART):
             return refusal("PlannedFailoverTimedOut", name=group["name"], server=instance["name"])
     return None
 

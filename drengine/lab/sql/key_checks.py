@@ -60,7 +60,8 @@ def check_job(lab: Lab, payload: dict[str, Any]) -> None:
         instance = state.find(tx, instance_key)
         if instance is None or instance["next_check_ms"] != payload["due_ms"]:
             return
-        if regions.is_down(tx, instance["location"]) or state.state_of(instance) != state.READY:
+        is_down = regions.is_down(tx, instance["location"], regions.SQL_PART)
+        if is_down or state.state_of(instance) != state.READY:
             schedule_check(
                 tx, instance_key, instance, tx.now_ms + int(lab.settings.check_cycle * 1000)
             )
