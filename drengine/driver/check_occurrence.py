@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.actions.lookup.cached_reads import CachedReads
+from drengine.common.json_values import texts
 from drengine.driver.check_gates import invalid_gate_in_journal, owner_of
 from drengine.driver.context import RunContext, record_step
 from drengine.driver.holder_tag import RequestDelay
@@ -18,12 +19,13 @@ from drengine.engine.core.lifecycle import TRIGGERS
 from drengine.engine.state.records import ENGINE, Record, RecordType
 from drengine.engine.state.run import MAY_BE_NEW_OUTAGE, StepStatus
 from drengine.estate.access.occurrence import (
+    INTACT_CAUSES,
     SEEN,
     UNWATCHED_MS,
     SinceApproval,
     find_new_occurrence,
 )
-from drengine.estate.recovery.outside_work import outside_work_in
+from drengine.estate.recovery.outside_work import observation_in, outside_work_in
 from drengine.runbook.types.findings import ABOUT
 from drengine.runbook.types.runbook import Step
 
@@ -85,6 +87,8 @@ def _read_since_approval(records: Sequence[Record], gate_id: str, now_ms: int) -
     repaired_ms = {
         work.subject: work.by_ms for record in records for work in outside_work_in(record)
     }
+    for record in records:
+        repaired_ms |= dict.fromkeys(texts(observation_in(record).get(INTACT_CAUSES)), record.at_ms)
     ended_ms = _find_end_of_process(records[passed_at:])
     unwatched_ms = 0 if ended_ms is None else now_ms - ended_ms
     return SinceApproval(approved_ms, repaired_ms, unwatched_ms=unwatched_ms, seen=seen)

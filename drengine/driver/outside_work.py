@@ -1,6 +1,7 @@
 """Record that somebody else has done the work of a recovery's step, and between which two reads.
 
-Both the reads of a waiting run and a step's own check report here. No decision depends on it.
+Both the reads of a waiting run and a step's own check report here. Only one decision depends on it:
+a gate asks again before the run repairs what it has seen intact.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from drengine.actions.action import ProbeResult, StepContext
 from drengine.actions.lookup.target import has_changed_host
 from drengine.actions.planned_work import WorkState, read_repairs, read_step_work
 from drengine.actions.sql.restore_access import list_step_consumers
+from drengine.actions.vaults.repair_vault import list_intact_grants
 from drengine.common.canonical_json import as_record
 from drengine.common.errors import JournalError
 from drengine.common.gather import each
@@ -25,13 +27,14 @@ from drengine.common.unexpected import report_if_unexpected
 from drengine.driver.chain import Chain
 from drengine.driver.environment import Environment
 from drengine.engine.state.records import RecordType, expand_excerpts
+from drengine.estate.access.occurrence import INTACT_CAUSES
 from drengine.estate.recovery.outside_work import (
     FOUND_CAUSES,
     OUTSIDE_WORK,
     OutsideWork,
     outside_work_in,
 )
-from drengine.estate.recovery.purpose import REPAIRS_ACCESS
+from drengine.estate.recovery.purpose import REPAIRS_ACCESS, REPAIRS_VAULT
 
 _LOG_SECONDS: Final = 3.0
 """How long the search for a name may take. A step may be waiting for it."""
@@ -64,6 +67,7 @@ class OutsideWorkLog:
         self._root = root
         self.undone_ms: dict[tuple[str, str], int] = {}
         self.last_done_ms = 0
+        self._intact: set[str] = set()
 
     @cached_property
     def done(self) -> set[tuple[str, str]]:
@@ -82,6 +86,21 @@ class OutsideWorkLog:
             else:
                 states = await read_step_work(ctx, action, result)
         await self.take(states, ctx.now_ms - _CACHE_MS)
+        await self.check_grants(ctx, action)
+
+    async def check_grants(self, ctx: StepContext, action: str) -> None:
+        """Note the grants that a vault's repair finds in place, whoever has sent them."""
+        if action != REPAIRS_VAULT:
+            return
+        with ignoring_failure():
+            intact = await list_intact_grants(ctx)
+            if news := sorted(intact - self._intact):
+                why = "approved grants are in place"
+                # With `OUTSIDE_WORK`, every release takes the note for an observation.
+                self._root.append(
+                    RecordType.NOTE, {"why": why, OUTSIDE_WORK: [], INTACT_CAUSES: news}
+                )
+            self._intact = intact
 
     def found_causes(self) -> list[FoundCause]:
         """Return the causes that a triage has stored at its start; empty for any other run."""

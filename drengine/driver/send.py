@@ -240,10 +240,13 @@ async def probe(active_run: RunContext, step_id: str) -> None:
     step, _ = active_run.step(step_id)
     action = active_run.env.registry.actions[step.action]
     with active_run.env.collect() as exchanges:
+        ctx = None
         try:
             ctx = replace(active_run.step_context(step_id), cloud=active_run.start_reads(step_id))
             result = await action.probe(ctx)
         except DrError as error:
+            if ctx and active_run.outside_work:
+                await active_run.outside_work.check_grants(ctx, step.action)
             _record_failed_probe(active_run, step_id, error, exchanges)
             return
         if active_run.outside_work:

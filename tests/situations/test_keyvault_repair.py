@@ -94,6 +94,7 @@ class Estate:
         url = f"https://management.azure.com{path}"
         response = client.request(method, url, headers=headers, body=(body or "").encode())
         assert response.status in (200, 201), response.body
+        return json.loads(response.body)
 
     def follow(self, line):
         """Send what a printed `az rest` command sends."""
@@ -157,6 +158,30 @@ def test_an_excluded_instance_gets_no_role_and_counts_as_lacking_its_key(build):
     assert "Although left out, mi-b may regain access" in said
     assert "1 of 2 consumers" in said
     assert estate.changes == ["vault.recover", "arm.role.assign"]
+    tasks = " ".join(estate.run("actions", "list").stdout.split())
+    assert "ask the security officer whether mi-b may have access again" in tasks.lower()
+
+
+def test_a_grant_that_the_run_saw_restored_needs_a_new_approval_when_it_is_removed_again(build):
+    other = InstanceSpec("mi-b", WEST, ("hr",), "tde", vault="kv--we")
+    estate = build(replace(ALONE, standalone=(*ALONE.standalone, other)))
+    policies = estate.send("GET", estate.vault_path("kv--we"))["properties"]["accessPolicies"]
+    estate.suffer("access-revoked kv--we:mi-a", "access-revoked kv--we:mi-b")
+    plan = ("plan", "keyvault-repair", "--class", "drill", "--input", "vault=kv--we", *NO_SOAK)
+    run = json.loads(estate.run(*plan, "--out", "plan.json", "-o", "json").stdout)["run"]
+    estate.run("run", "plan.json")
+    approve = ("approve", run, "approve-access", "--as", "ben", "--role", "security-officer")
+    assert estate.run(*approve, "--yes").returncode == 0
+    restored = json.dumps({"properties": {"accessPolicies": policies}})
+    estate.send("PATCH", estate.vault_path("kv--we"), restored)
+    estate.suffer("access-revoked kv--we:mi-a", seconds=5)
+    denial = {"status": 403, "code": "AuthorizationFailed"}
+    commands.add_fault(estate.home, kind="status", method="PUT", path=".*/add", **denial)
+    assert estate.run("resume", run).returncode != 0
+    estate.suffer("access-revoked kv--we:mi-b", seconds=5)
+    resumed = estate.run("resume", run)
+    assert (resumed.returncode, estate.changes) == (5, []), resumed.stdout
+    assert "mi-b worked after the last approval" in " ".join(resumed.stdout.split())
 
 
 @pytest.mark.parametrize("vaults", [20, pytest.param(2000, marks=pytest.mark.situations)])

@@ -73,6 +73,7 @@ def describe_repairs(
                 dates.get(cause.id),
                 first_dates.get(cause.id),
                 is_own,
+                cause.id,
             )
         )
     return repairs

@@ -86,6 +86,8 @@ def name_cause(cause: AccessCause) -> str:
         return f"the vault {cause.subject}"
     if cause.link is Link.KEY:
         return f"the key {cause.subject}"
+    if cause.link is Link.ROLE and cause.subject.endswith(":policy"):
+        return f"the access policy of {cause.consumers[0].name}"
     if cause.link is Link.ROLE:
         return f"the role of {cause.consumers[0].name} on {cause.subject.partition(':')[2]}"
     if cause.link is Link.IDENTITY:

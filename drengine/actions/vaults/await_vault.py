@@ -25,6 +25,7 @@ from drengine.actions.vaults.diagnose_vault import (
     NEEDS_VAULT,
     list_planned_consumers,
     read_chains,
+    recover_command,
     vault_in,
 )
 from drengine.actions.vaults.vault_operator import advise_on_access
@@ -115,7 +116,7 @@ class AwaitInstances(ReadAction):
         return Verified((ok(_RULE, "no link to the key is known to be broken"),))
 
     def manual(self, ctx: StepContext) -> str:
-        return command("drengine recover --vault {} --new --out plan.json", ctx.target_vault.name)
+        return f"{recover_command(ctx)} --new --out plan.json"
 
 
 class RevalidateServers(Action):

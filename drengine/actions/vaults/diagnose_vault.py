@@ -24,6 +24,7 @@ from drengine.actions.sql.compare_settings import tags_of
 from drengine.actions.vaults.plan_vault_repairs import list_gaining, plan_repairs
 from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers, search_vaults
 from drengine.actions.vaults.vault_operator import list_needed_teams, list_own_access
+from drengine.common.azure_ids import is_among
 from drengine.common.canonical_json import as_record
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -32,7 +33,7 @@ from drengine.common.text import format_count
 from drengine.engine.state.records import with_excerpts
 from drengine.estate.access.chain import CauseKind, Repairer
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.left_out import LeftOut
+from drengine.estate.access.left_out import EXCLUDE, LeftOut
 from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.access.vault_reading import VaultRead
 from drengine.estate.azure_resources import Consumer
@@ -75,6 +76,18 @@ def list_planned_consumers(ctx: StepContext) -> list[Consumer]:
     """Return the consumers that the run repairs."""
     left_out = LeftOut.of_plan(ctx.requested)
     return [consumer for consumer in list_found_consumers(ctx) if not left_out.has(consumer.id)]
+
+
+def recover_command(ctx: StepContext, including: str = "") -> str:
+    """Return the command that diagnoses the vault again, with the run's exclusions.
+
+    Parameters:
+        including: the id of a consumer that the command doesn't exclude.
+    """
+    excluded = LeftOut.of_plan(ctx.requested).excluded
+    kept = [name for name in excluded if not is_among(including, [name])]
+    options = ["--input", f"{EXCLUDE}={','.join(kept)}"] if kept else []
+    return command("drengine recover --vault {}", [ctx.target_vault.name, *options])
 
 
 async def read_chains(

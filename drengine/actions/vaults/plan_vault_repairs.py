@@ -97,6 +97,16 @@ def find_approved(approved: Iterable[VaultChange], change: VaultChange) -> Vault
     return change if is_shown else None
 
 
+def identify_grant(change: VaultChange) -> str:
+    """Return the id of the cause that a grant removes; empty for any other request."""
+    if "vault_policy" in change:
+        return f"{CauseKind.NO_ROLE}:{change['vault_policy']}:policy".lower()
+    if "vault_grant" in change:
+        principal, scope = change["vault_grant"]
+        return f"{CauseKind.NO_ROLE}:{principal}:/keys/{key_name(scope)}".lower()
+    return ""
+
+
 def is_applied(reading: AccessReading, cause_id: str, change: VaultChange, left: Diagnosis) -> bool:
     """Whether a request has taken effect. A grant is read directly, because SQL notices it late."""
     vault = reading.vault

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
@@ -20,16 +20,17 @@ from drengine.actions.vaults.diagnose_vault import (
     OWN_ACCESS,
     list_found_consumers,
     read_chains,
+    recover_command,
     vault_in,
     was_deleted,
 )
 from drengine.actions.vaults.vault_operator import VAULT_ADMINISTRATOR, list_removal_tasks
 from drengine.common.canonical_json import JsonObject
-from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
 from drengine.estate.access.chain import AccessChain, Link, LinkState
 from drengine.estate.access.diagnose import diagnose
+from drengine.estate.access.left_out import LeftOut, ask_first_if_excluded
 from drengine.estate.access.network import endpoint_cause, passes_firewall
 from drengine.estate.access.reading import AccessReading, EndpointFault, key_name
 from drengine.estate.access.vault_reading import VaultRead
@@ -59,8 +60,7 @@ class ProveVaultConsumers(ReadAction):
         tasks = list(_list_tasks(ctx, vault_in(reading)))
         if was_deleted(ctx):
             tasks += map(_task_to_reconnect, reading.endpoint_faults)
-        if without_key:
-            tasks.append(_task_to_confirm(ctx, [row["name"] for row in without_key]))
+        tasks += (_task_to_confirm(ctx, row["id"], row["name"]) for row in without_key)
         losses = []
         for server in (chain.consumer for chain in chains if chain.consumer.type == SQL_SERVER):
             databases, _ = await try_read(ctx.cloud.consumers.databases(server.id))
@@ -83,7 +83,7 @@ class ProveVaultConsumers(ReadAction):
         return Verified((count, *findings), task_outputs(ctx, tasks) if tasks else {}, evidence)
 
     def manual(self, ctx: StepContext) -> str:
-        return command("drengine recover --vault {} --new --out plan.json", ctx.target_vault.name)
+        return f"{recover_command(ctx)} --new --out plan.json"
 
 
 def _describe_doubt(
@@ -114,10 +114,15 @@ def _describe_doubt(
     }
 
 
-def _task_to_confirm(ctx: StepContext, names: Sequence[str]) -> ManualTask:
-    text = f"check whether {format_names(names)} can use the key; this shows how"
-    again = command("drengine recover --vault {}", ctx.target_vault.name)
-    return ManualTask(task_id("confirm-key", ctx.root), VAULT_ADMINISTRATOR, text, again)
+def _task_to_confirm(ctx: StepContext, consumer_id: str, name: str) -> ManualTask:
+    text = f"check whether {name} can use the key; this shows how, and offers to restore its access"
+    task = ManualTask(
+        task_id("confirm-key", ctx.root, consumer_id),
+        VAULT_ADMINISTRATOR,
+        text,
+        recover_command(ctx, including=consumer_id),
+    )
+    return ask_first_if_excluded(task, consumer_id, LeftOut.of_plan(ctx.requested).excluded)
 
 
 def _task_to_reconnect(fault: EndpointFault) -> ManualTask:
@@ -128,7 +133,7 @@ def _task_to_reconnect(fault: EndpointFault) -> ManualTask:
 
 def _list_tasks(ctx: StepContext, vault: VaultRead) -> Iterator[ManualTask]:
     name, planned = ctx.target_vault.name, ctx.plan["key_vault"]
-    repaired = stored_outputs(ctx, REPAIRS_VAULT)
+    repaired, excluded = stored_outputs(ctx, REPAIRS_VAULT), LeftOut.of_plan(ctx.requested).excluded
     before = stored_outputs(ctx, DIAGNOSES_VAULT).get(OWN_ACCESS, repaired.get(OWN_ACCESS))
     if before is not None:
         yield from list_removal_tasks(vault, ctx.where.principal, before)
@@ -140,6 +145,8 @@ def _list_tasks(ctx: StepContext, vault: VaultRead) -> Iterator[ManualTask]:
             f"restore what the deletion of {name} has removed: {lost}. Check its diagnostics and"
             " private endpoints, too"
         )
+        if excluded:
+            text += f". Restore no role of {format_names(excluded)}, which the repair left out"
         yield ManualTask(task_id("after-undelete", ctx.root), VAULT_ADMINISTRATOR, text)
     for change in repaired.get("sent", {}).values():
         if "exp" in change.get("attributes", {}):
@@ -148,7 +155,7 @@ def _list_tasks(ctx: StepContext, vault: VaultRead) -> Iterator[ManualTask]:
             yield ManualTask(task_id("rotate-key", change["change"]), VAULT_ADMINISTRATOR, text)
     if stopped := [short_name(instance) for instance in planned["stopped"]]:
         text = f"once {format_names(stopped)} is started again, check that it has its key"
-        again = command("drengine recover --vault {}", name)
+        again = recover_command(ctx)
         yield ManualTask(task_id("stopped-instance", *stopped), DATABASE_OWNER, text, again)
     yield from (replace(gap_task(gap), owner=VAULT_ADMINISTRATOR) for gap in planned["gaps"])
 

@@ -40,11 +40,13 @@ from drengine.actions.vaults.diagnose_vault import (
     OWN_ACCESS,
     observe_repairs,
     read_chains,
+    recover_command,
     vault_in,
 )
 from drengine.actions.vaults.plan_vault_repairs import (
     add_repairs,
     find_approved,
+    identify_grant,
     is_applied,
     to_change,
 )
@@ -59,10 +61,9 @@ from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import send_each
-from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
-from drengine.estate.access.chain import AccessCause
+from drengine.estate.access.chain import AccessCause, Diagnosis
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.occurrence import DueRepair
 from drengine.estate.access.reading import AccessReading, Barrier, key_name
@@ -181,10 +182,21 @@ class RepairVault(Action):
 
     def manual(self, ctx: StepContext) -> str:
         """Return the commands of the last batch, or else how to list them."""
-        listing = command(
-            "drengine recover --vault {} --new --out plan.json", ctx.target_vault.name
-        )
+        listing = f"{recover_command(ctx)} --new --out plan.json"
         return "\n".join(ctx.before.get("commands", ())) or f"{listing}   # prints each command"
+
+
+async def list_intact_grants(ctx: StepContext) -> set[str]:
+    """Return the ids of the causes whose approved grant is in place, unless the step has sent it.
+
+    A grant has no date, so only this shows later that it was removed a second time.
+    """
+    changes = {identify_grant(change): change for change in (await observe_repairs(ctx))["changes"]}
+    unsent = changes.keys() - {"", *sent_requests(ctx)}
+    if not unsent:
+        return set()
+    reading = await read_chains(ctx, ())
+    return {cause for cause in unsent if is_applied(reading, cause, changes[cause], Diagnosis())}
 
 
 async def _undelete(ctx: StepContext, deleted: DeletedVault) -> None:

@@ -21,6 +21,9 @@ _DATE_RESOLUTION_MS: Final = 1000
 SEEN: Final = "seen"
 """The member of `gate.voided` with the dates that it was voided for. None counts a second time."""
 
+INTACT_CAUSES: Final = "intact_causes"
+"""The key of a note for the ids of the approved causes that the run has just found gone."""
+
 
 @dataclass(frozen=True, slots=True)
 class DueRepair:
@@ -32,6 +35,7 @@ class DueRepair:
         changed_ms: when it was last changed or deleted, by its own dates; None if it has none.
         first_changed_ms: that date when the run first read it; None if that wasn't stored.
         is_own_change: a request of this run explains `changed_ms`.
+        cause: the id of its `AccessCause`; empty if it has none.
     """
 
     subject: str
@@ -40,6 +44,7 @@ class DueRepair:
     changed_ms: int | None = None
     first_changed_ms: int | None = None
     is_own_change: bool = False
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +65,7 @@ class SinceApproval:
     """What is known about the time since a gate's newest approval.
 
     Attributes:
-        repaired_ms: subject -> when the run itself last saw it repaired by others.
+        repaired_ms: a subject, or a cause's id -> when the run itself last saw it repaired.
         unwatched_ms: how long ago the process that passed the gate has ended; 0 if it still runs.
         seen: the dates for which the gate has already asked again, and the ids of the
             revocations that it has shown.
@@ -119,7 +124,8 @@ def _find_intact_ms(repair: DueRepair, since: SinceApproval) -> int:
     """Return when the run, a probe or a check last proved a link intact; 0 if none has."""
     links = ((consumer.lower(), repair.link) for consumer in repair.consumers)
     probed_ms = (since.intact.by_link_ms.get(link, 0) for link in links)
-    return max(since.repaired_ms.get(repair.subject, 0), since.intact.all_ms, *probed_ms)
+    seen_ms = (since.repaired_ms.get(name, 0) for name in (repair.subject, repair.cause))
+    return max(*seen_ms, since.intact.all_ms, *probed_ms)
 
 
 def _has_changed_again(repair: DueRepair, since: SinceApproval) -> bool:
