@@ -37,11 +37,15 @@ class KnownPrincipal(TypedDict):
 
 
 class AskedAgain(TypedDict):
-    """Why a gate asks again, and the titles of the steps behind it that are done or have begun."""
+    """Why a gate asks again, and the titles of the steps behind it that are done or have begun.
+
+    `new` has the sentences about its facts that the last request didn't have.
+    """
 
     why: str
     done: list[str]
     begun: list[str]
+    new: NotRequired[list[str]]
 
 
 class WrittenOff(TypedDict, total=False):
