@@ -172,11 +172,13 @@ class Tenant:
 def _filter_error(subscription: str, kinds: Sequence[str]) -> NotAuthorized:
     """Return the error for a subscription on which the caller may not read these resource types."""
     actions = ", ".join(f"{kind}/read" for kind in kinds)
-    return NotAuthorized(
+    error = NotAuthorized(
         f"the subscription {subscription} can be read only in part: {actions} is missing on it",
         hint="Azure lists only what you may read. The role Reader on the subscription shows all.",
         status=_FORBIDDEN,
     )
+    error.inner_codes = ("AuthorizationFailed",)  # what a read of such a resource would get
+    return error
 
 
 def parse_permission(doc: Mapping[str, Any]) -> Permission:

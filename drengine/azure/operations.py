@@ -192,7 +192,8 @@ def document_of(what: str, response: AsyncHttpResponse) -> dict[str, Any]:
         document = None
     if not isinstance(document, dict):
         raise AzureError(
-            f"{what}: the answer {response.status_code} is not one of the service",
+            f"the answer {response.status_code} is not one of the service",
+            operation=what,
             status=response.status_code,
             transient=True,
         )

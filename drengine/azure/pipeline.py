@@ -55,7 +55,7 @@ from drengine.common.errors import (
 from drengine.common.no_read_retries import is_asking_once
 from drengine.common.read_once import known_responses
 from drengine.estate.azure_error_codes import is_unknown_refusal
-from drengine.estate.request_failures import Failure, why_failed
+from drengine.estate.request_failures import ADVICE, Failure, why_failed
 
 T = TypeVar("T")
 
@@ -69,10 +69,14 @@ _TOO_MANY: Final = 429
 _REDIRECTS: Final = 300
 _REFUSALS: Final = 400
 _FAULTS: Final = 500
+_ERROR_BY_STATUS: Final[dict[int, type[AzureError]]] = {
+    _UNAUTHORIZED: NotAuthorized,
+    _FORBIDDEN: NotAuthorized,
+    _TOO_MANY: Throttled,
+}
 
 _REFUSED_READ: Final = re.compile(r"perform action '([^']+/read)' over scope '([^']+)'")
 _GRANT: Final = "a grant takes minutes"
-"""Appears in the hint of each 403 that a new role or group membership would fix."""
 
 _NO_PERMISSION_HINT: Final = (
     f"A role is missing, is not effective yet ({_GRANT}), or a firewall is in"
@@ -340,7 +344,7 @@ class Pipeline:
         Parameters:
             began: when the refused request began, by `time.monotonic`.
         """
-        if _GRANT not in error.hint:  # only the hint of a 403 for a missing role has this text
+        if not (isinstance(error, NotAuthorized) and error.may_lack_role):
             return False
         return await self.credential.renew(self.endpoints.scope_of(attempt.host()), began)
 
@@ -415,11 +419,13 @@ async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) 
             raise  # no request was sent, so this is a bug in drengine, not a fault of the service
         if not last_request.status:
             host = host_of(last_request.url)
-            message = f"{attempt.what}: no response from {host}: {error_reason(error)}"
-            raise AzureError(message, transient=True) from error
+            outcome = f"no response from {host}: {error_reason(error)}"
+            raise AzureError(outcome, operation=attempt.what, transient=True) from error
         # The SDK's models raise many kinds of errors on a malformed response.
-        message = f"{attempt.what}: the answer of {host_of(last_request.url)} is not understood"
-        raise AzureError(message, status=last_request.status, transient=True) from error
+        outcome = f"the answer of {host_of(last_request.url)} is not understood"
+        raise AzureError(
+            outcome, operation=attempt.what, status=last_request.status, transient=True
+        ) from error
     if attempt.flights and attempt.flights[-1].status >= _REDIRECTS:
         raise _refusal_error(attempt.what, attempt.flights[-1])
     if attempt.listing:
@@ -432,8 +438,9 @@ def _check_pages(attempt: RequestAttempt) -> None:
     for page in attempt.successful_flights():
         if not is_list_page(page.body):
             raise AzureError(
-                f"{attempt.what}: {_describe_response(page)} without a list; whether it holds "
-                "anything is not known",
+                f"{_describe_status(page)} without a list; whether it holds anything is not known",
+                operation=attempt.what,
+                quotation=_quote_service(page),
                 status=page.status,
                 service_code=service_error(page.body, page.headers)[0],
                 transient=True,
@@ -476,6 +483,8 @@ def _response_to_change(attempt: RequestAttempt, failure: Exception | None) -> S
     refusal = _refusal_error(attempt.what, flight)
     if isinstance(failure, NotAuthorized):  # there was no token as strong as the service demands
         refusal.hint = failure.hint
+        if isinstance(refusal, NotAuthorized):
+            refusal.may_lack_role = False
     raise refusal
 
 
@@ -505,39 +514,47 @@ def _refusal_error(what: str, flight: Flight) -> AzureError:
     status = flight.status
     if status == _NOT_FOUND and not flight.body and is_service_error(b"", flight.headers):
         code = code or str(status)  # the code that the provider of Managed HSMs itself gives
-    message = f"{what}: {_describe_response(flight)}"
-    wait_seconds = retry_after_seconds(flight.headers)
-    if status in (_UNAUTHORIZED, _FORBIDDEN):
-        denial = NotAuthorized(message, status=status, service_code=code)
-        denial.inner_codes = inner_codes(flight.body)
-        denial.hint = _access_hint(denial)
-        return denial
-    error_type = Throttled if status == _TOO_MANY else AzureError
-    is_passing = status in (_TIMED_OUT, _TOO_MANY) or status >= _FAULTS
-    error = error_type(
-        message,
+    error = _ERROR_BY_STATUS.get(status, AzureError)(
+        _describe_status(flight),
+        operation=what,
+        scope=flight.url.partition("?")[0],
+        quotation=_quote_service(flight),
         status=status,
         service_code=code,
-        transient=is_passing or flight.wants_other_version,
-        retry_after_seconds=wait_seconds,
-        hint="" if flight.wants_other_version else flight.version_hint,
     )
     error.inner_codes = inner_codes(flight.body)
+    if isinstance(error, NotAuthorized):
+        is_inactive = _NOT_ACTIVATED in _quote_service(flight)
+        error.may_lack_role = why_failed(error) not in ADVICE and not is_inactive
+        error.hint = _access_hint(error, flight)
+        return error
+    is_passing = status in (_TIMED_OUT, _TOO_MANY) or status >= _FAULTS
+    error.transient = is_passing or flight.wants_other_version
+    error.retry_after_seconds = retry_after_seconds(flight.headers)
+    error.hint = "" if flight.wants_other_version else flight.version_hint
     return error
 
 
-def _describe_response(flight: Flight) -> str:
-    """Return `HOST answered STATUS CODE (INNER CODE): MESSAGE`, without the missing parts."""
-    code, text = service_error(flight.body, flight.headers)
+def _describe_status(flight: Flight) -> str:
+    """Return `HOST answered STATUS CODE (INNER CODE)`, without the missing parts."""
+    code, _ = service_error(flight.body, flight.headers)
     if inner := next((other for other in inner_codes(flight.body) if other != code), ""):
         code = f"{code} ({inner})".lstrip()
-    summary = f"{host_of(flight.url)} answered {flight.status}"
-    return ": ".join(part for part in (f"{summary} {code}".rstrip(), text.rstrip(".")) if part)
+    return f"{host_of(flight.url)} answered {flight.status} {code}".rstrip()
 
 
-def _access_hint(error: NotAuthorized) -> str:
+def _quote_service(flight: Flight) -> str:
+    """Return the message in a service's error response; empty if it has none."""
+    return service_error(flight.body, flight.headers)[1].rstrip(".")
+
+
+def _describe_response(flight: Flight) -> str:
+    return ": ".join(filter(None, (_describe_status(flight), _quote_service(flight))))
+
+
+def _access_hint(error: NotAuthorized, flight: Flight) -> str:
     """Return the hint for a 401 or 403."""
-    failure, message = why_failed(error), error.message
+    failure, quotation = why_failed(error), _quote_service(flight)
     if failure is Failure.SIGN_IN:
         return SIGN_IN
     if failure is Failure.POLICY:
@@ -546,19 +563,19 @@ def _access_hint(error: NotAuthorized) -> str:
             " again with --input public_access=false. Else have the resource group exempted from"
             " the assignment that the answer names (az policy exemption create)"
         )
-    if _NOT_ACTIVATED in message:
+    if _NOT_ACTIVATED in quotation:
         return "The HSM has no security domain yet: it is uploaded before anything else is asked"
     if failure is Failure.FIREWALL:
         return (
             "Its firewall refuses this machine, so no role would help. Try again from a network"
             " that it admits. An HSM that a run creates admits the input operator_addresses"
         )
-    if refused_read := _REFUSED_READ.search(message):
+    if failure is Failure.ROLE and (refused_read := _REFUSED_READ.search(quotation)):
         return (
             f"The permission {refused_read[1]} is missing on {refused_read[2]}. The role Reader"
             f" on the subscription has it; {_GRANT}"
         )
-    if "AuthorizationPermissionMismatch" in message and message.startswith("listing"):
+    if error.service_code == "AuthorizationPermissionMismatch" and "comp=list" in flight.url:
         return (
             "The permission Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read is"
             f" missing on the container. The role Storage Blob Data Reader has it; {_GRANT}"
@@ -575,11 +592,12 @@ def _unreachable_error(what: str, error: Exception, last: Flight | None) -> Azur
         last: the last HTTP request that was attempted, if any; its host is named in the message.
     """
     if isinstance(error, ClientAuthenticationError):
-        return NotAuthorized(f"{what}: {error_reason(error)}", hint=SIGN_IN)
+        return NotAuthorized(error_reason(error), operation=what, hint=SIGN_IN)
     where = f"{host_of(last.url)}: " if last is not None else ""
     hint = tls_hint(error)
     return AzureError(
-        f"{what}: {where}{error_reason(error)}",
+        f"{where}{error_reason(error)}",
+        operation=what,
         transient=isinstance(error, ClientError) and not hint,
         hint=hint,
     )
@@ -601,6 +619,8 @@ def _mask_error(secrets: Sequence[str], error: DrError) -> DrError:
     error.hint = mask_secrets(secrets, error.hint)
     error.args = (error.message,)
     if isinstance(error, AzureError):
+        error.operation = mask_secrets(secrets, error.operation)
+        error.outcome = mask_secrets(secrets, error.outcome)
         error.inner_codes = tuple(mask_secrets(secrets, code) for code in error.inner_codes)
     if isinstance(error, (AzureError, UnknownOutcome)):
         error.service_code = mask_secrets(secrets, error.service_code)

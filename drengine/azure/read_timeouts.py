@@ -100,10 +100,10 @@ class Silence:
     first_seconds: float = FIRST_SECONDS
     short_seconds: float = SHORT_SECONDS
     _regions: dict[str, str] = field(default_factory=dict)
-    _responsive: set[str] = field(default_factory=set)
-    _hung_at: dict[str, float] = field(default_factory=dict)
-    _silent_until: dict[str, float] = field(default_factory=dict)
-    _silent_before: set[str] = field(default_factory=set)
+    _responsive: set[ReadTarget] = field(default_factory=set)
+    _hung_at: dict[ReadTarget, float] = field(default_factory=dict)
+    _silent_until: dict[ReadTarget, float] = field(default_factory=dict)
+    _silent_before: set[ReadTarget] = field(default_factory=set)
     _working_regions: set[str] = field(default_factory=set)
     _has_hsm_responded: bool | None = None
     _waited_seconds: float = 0.0
@@ -161,7 +161,7 @@ class Silence:
             return LONG_RETRY_SECONDS
         return RETRY_SECONDS
 
-    def _seconds_if_suspected(self, target: ReadTarget, place: str) -> float:
+    def _seconds_if_suspected(self, target: ReadTarget, place: ReadTarget) -> float:
         if self.is_running and target.is_list:
             # Only a list finds a consumer that is newer than the inventory, and a run has time.
             return RETRY_SECONDS if place in self._silent_before else self.first_seconds
@@ -180,7 +180,7 @@ class Silence:
         """
         if is_found and target.region:
             self._working_regions.add(target.region)
-        places = {target.resource, _regional_place(target)} - {""}
+        places = _places_of(target)
         self._responsive |= places
         for place in places:
             self._hung_at.pop(place, None)
@@ -225,7 +225,7 @@ class Silence:
         self._silent_until[place] = now + self._memory_seconds(target)
         self._silent_before.add(place)
 
-    def _place_of(self, target: ReadTarget) -> str:
+    def _place_of(self, target: ReadTarget) -> ReadTarget:
         """Return the service in the target's region, or else the resource itself.
 
         A resource stands for itself if its region is unknown, or if its neighbors respond.
@@ -233,11 +233,11 @@ class Silence:
         regional_place = _regional_place(target)
         if regional_place and regional_place not in self._responsive:
             return regional_place
-        return target.resource
+        return ReadTarget(target.resource)
 
     def _is_suspected(self, target: ReadTarget) -> bool:
         """Whether there is a reason to expect no response, and nothing suggests the opposite."""
-        if self._responsive & {target.resource, _regional_place(target)}:
+        if self._responsive & _places_of(target):
             return False
         if self._is_lost_with_region(target):
             return True
@@ -246,7 +246,7 @@ class Silence:
         # The region that takes over may be slow, so only silence in its own region counts.
         if target.region in self._working_regions:
             return False
-        return any(place.endswith(f" in {target.region}") for place in self._silent_until)
+        return any(place.region == target.region for place in self._silent_until)
 
     def _is_lost_with_region(self, target: ReadTarget) -> bool:
         """Whether a read needs the region that is down. Any list may need it."""
@@ -267,6 +267,11 @@ class Silence:
         }
 
 
-def _regional_place(target: ReadTarget) -> str:
-    """Return the name of the target's service in its region; empty if the region isn't known."""
-    return f"{target.service} in {target.region}" if target.region else ""
+def _regional_place(target: ReadTarget) -> ReadTarget | None:
+    """Return the target's service in its region; None if the region isn't known."""
+    return ReadTarget("", target.region, target.service) if target.region else None
+
+
+def _places_of(target: ReadTarget) -> set[ReadTarget]:
+    """Return the target's resource alone, and its service in its region if that is known."""
+    return set(filter(None, (ReadTarget(target.resource), _regional_place(target))))

@@ -37,6 +37,7 @@ from drengine.common.times import utc_seconds
 from drengine.estate.api_versions import BLOB_API
 from drengine.estate.azure_resources import BlobItem, StorageTarget
 from drengine.estate.backup_folders import FOLDER_START, account_of
+from drengine.estate.request_failures import Failure, why_failed
 
 _SCOPE: Final = "https://storage.azure.com/.default"
 _FOLDER_DELIMITER: Final = "/"
@@ -260,8 +261,10 @@ class BlobStorage:
         try:
             return await self._pipeline.read(what, sign_with_new_key, by_post=True)
         except NotAuthorized as error:
-            is_firewall = error.service_code == "AuthorizationFailure"
-            error.hint = _FIREWALL_HINT if is_firewall else _missing_role_hint(container_url)
+            if why_failed(error) is Failure.FIREWALL:
+                error.hint = _FIREWALL_HINT
+            elif error.may_lack_role:
+                error.hint = _missing_role_hint(container_url)
             raise
 
     async def _delegation_key(self, container_url: str, now_ms: int) -> ET.Element:

@@ -550,14 +550,16 @@ def _refuse_endless_list(flight: Flight, attempt: RequestAttempt) -> None:
     pages = attempt.successful_flights()
     if any(page.url == flight.url for page in pages):
         raise AzureError(
-            f"{attempt.what}: the pages of {host_of(flight.url)} lead back to one that was read; "
-            "what the list holds is not known",
+            f"the pages of {host_of(flight.url)} lead back to one that was read; what the list"
+            " holds is not known",
+            operation=attempt.what,
             transient=True,
         )
     if len(pages) >= MAX_PAGES:
         raise AzureError(
-            f"{attempt.what}: {host_of(flight.url)} has more than {MAX_PAGES} pages; what the list "
-            "holds is not known"
+            f"{host_of(flight.url)} has more than {MAX_PAGES} pages; what the list holds is not"
+            " known",
+            operation=attempt.what,
         )
 
 
@@ -648,7 +650,7 @@ def _is_proxy_refusal(flight: Flight) -> bool:
 def _no_response_error(host: str) -> NoResponse:
     attempt = current_attempt()
     what = attempt.what if attempt else "reading"
-    return NoResponse(f"{what}: no response from {host}", transient=True)
+    return NoResponse(f"no response from {host}", operation=what, transient=True)
 
 
 def _transport_error(flight: Flight, reason: str) -> ClientError:

@@ -27,7 +27,7 @@ def no_float(text: str) -> NoReturn:
     raise ValueError(f"has the number {text[:20]} where only whole ones are allowed")
 
 
-_ENCODER = msgspec.json.Encoder(order="sorted")
+_ENCODER = msgspec.json.Encoder(order="sorted", enc_hook=str.__str__)  # for subclasses of str
 encode, encode_lines = _ENCODER.encode, _ENCODER.encode_lines
 """Encode values that are known to be plain; `encode_lines` writes one per line.
 

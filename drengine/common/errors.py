@@ -228,6 +228,10 @@ class AzureError(DrError):
     """The service responded with an error.
 
     Parameters:
+        message: what happened; `outcome` keeps it without `operation` and `quotation`.
+        operation: what the request was for, such as "listing the keys of …". It begins the message.
+        scope: the request's URL without its query; empty if it isn't known.
+        quotation: the service's own text, which ends the message. It may have times and ids.
         status: HTTP status, 0 if there was no response.
         service_code: the `error.code` in the response's body, empty if there was none.
         transient: whether the same request may succeed later.
@@ -246,13 +250,19 @@ class AzureError(DrError):
         self,
         message: str,
         *,
+        operation: str = "",
+        scope: str = "",
+        quotation: str = "",
         hint: str = "",
         status: int = 0,
         service_code: str = "",
         transient: bool = False,
         retry_after_seconds: float | None = None,
     ) -> None:
-        super().__init__(message, hint=hint)
+        super().__init__(": ".join(filter(None, (operation, message, quotation))), hint=hint)
+        self.operation = operation
+        self.scope = scope
+        self.outcome = message
         self.status = status
         self.service_code = service_code
         self.transient = transient
@@ -265,10 +275,15 @@ class NoResponse(AzureError):
 
 
 class NotAuthorized(AzureError):
-    """Not signed in, or the principal lacks a permission."""
+    """Not signed in, or the principal lacks a permission.
+
+    Attributes:
+        may_lack_role: whether a new role or group may remove the cause, so a new token is tried.
+    """
 
     code = "DR-A010"
     exit_code = 13
+    may_lack_role = False
 
 
 class Throttled(AzureError):

@@ -3,7 +3,7 @@
     azure_resources      what is read from Azure
     api_versions         the API version of each request and printed command
     azure_error_codes    how long each of Azure's errors is retried, and what it proves
-    request_failures     why a request failed: firewall, role, sign-in, policy or a passing fault
+    request_failures     the record of a failed read, why it failed, and its remedy
     inventory            what an HSM and its consumers held before a loss
     complete_inventory   what an inventory keeps of the one before
     check_findings       a finding of the daily check, and what identifies it

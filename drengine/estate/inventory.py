@@ -81,6 +81,7 @@ class Inventory(TypedDict, total=False):
             subscription was searched.
         gap_subjects: a gap -> what it is about, in a form that no rewording changes. Absent if no
             gap has a subject.
+        gap_causes: a gap -> the cause from which its remedy follows. Absent if there are no gaps.
         principal_gaps: the gaps that are about an unknown principal. Absent if there are no gaps.
         passing_gaps: those whose read failed for a passing fault. Absent if there are none.
     """
@@ -124,6 +125,7 @@ class Inventory(TypedDict, total=False):
     subscriptions: list[str]
     gaps: list[str]
     gap_subjects: dict[str, str]
+    gap_causes: dict[str, dict[str, str]]
     principal_gaps: list[str]
     passing_gaps: list[str]
 

@@ -7,10 +7,11 @@ one code has several causes.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from drengine.common.errors import AzureError, DrError, NotAuthorized, UnknownOutcome
+from drengine.common.errors import SIGN_IN, AzureError, DrError, NotAuthorized, UnknownOutcome
 
 
 class Failure(StrEnum):
@@ -27,12 +28,25 @@ class Failure(StrEnum):
 TRY_AGAIN: Final = "This fault usually passes, so try again"
 STORAGE_FIREWALL: Final = "AuthorizationFailure"
 
+ADVICE: Final = {
+    Failure.FIREWALL: "A firewall refuses this machine. Try again from a network that it admits",
+    Failure.SIGN_IN: f"Sign in again with '{SIGN_IN}', and with MFA if your tenant requires it",
+    Failure.POLICY: "An Azure Policy forbids the request. Ask the policy's owner for an exemption",
+}
+"""The remedies that are the same for every request. No role would help in these cases."""
+
+UNFAMILIAR_REFUSAL: Final = (
+    "Azure's error code doesn't show that a role is missing. Look the code up, and check for a deny"
+    " assignment"
+)
+
 _UNAUTHORIZED: Final = 401
 _FORBIDDEN: Final = 403
 
 _FIREWALL_CODES: Final = frozenset(
     {
         *("forbiddenbyfirewall", "forbiddenbyconnection"),  # Key Vault and Managed HSM
+        "forbiddenbynsp",  # a network security perimeter
         STORAGE_FIREWALL.lower(),
     }
 )
@@ -71,3 +85,43 @@ def why_failed(error: DrError) -> Failure:
         (Failure.PASSING, error.transient),
     )
     return next((failure for failure, applies in cases if applies), Failure.UNKNOWN)
+
+
+@dataclass(frozen=True, slots=True)
+class FailedRead:
+    """A read that failed. Equal causes give equal records: there is no time or tracking id in it.
+
+    Attributes:
+        operation, scope, outcome: as in `AzureError`.
+    """
+
+    operation: str
+    scope: str
+    status: int
+    code: str
+    failure: Failure
+    outcome: str
+
+    @classmethod
+    def of(cls, error: AzureError) -> FailedRead:
+        """Return the record of an error."""
+        response = (error.status, error.service_code)
+        return cls(error.operation, error.scope, *response, why_failed(error), error.outcome)
+
+    @property
+    def text(self) -> str:
+        """The read and its outcome, as a clause. Approvals are bound to these words."""
+        return f"{self.operation}: {self.outcome}" if self.operation else self.outcome
+
+    def advise(self, *, if_role: str, otherwise: str = "") -> str:
+        """Return the remedy, as a sentence.
+
+        Parameters:
+            if_role: the remedy if a role is missing.
+            otherwise: the remedy if Azure hasn't refused the read.
+        """
+        if self.failure is Failure.ROLE:
+            return if_role
+        if self.failure in ADVICE:
+            return f"{ADVICE[self.failure]}."
+        return f"{UNFAMILIAR_REFUSAL}." if self.status == _FORBIDDEN else otherwise

@@ -64,6 +64,7 @@ from drengine.engine.state.operations import Operation, OperationState
 from drengine.estate.azure_resources import HsmResource, KeyVersion
 from drengine.estate.backup_folders import folder_prefix, folder_time_ms, is_folder_of
 from drengine.estate.backup_shapes import PlannedBackup
+from drengine.estate.consumers.gaps import GAP_CAUSES, load_gaps, store_causes
 from drengine.estate.differences.keys import VersionId, compare_keys
 from drengine.runbook.types.catalogue import Irreversible, Needs, Parameter
 from drengine.runbook.types.findings import block, ok
@@ -433,13 +434,15 @@ class RestoreProductionHsm(OfLivingHsm, RestoreHsm):
             return {}
         lost = {version.partition("/")[0] for version in facts.get("would_be_lost") or ()}
         partly_lost = (await _compare_with_backup(ctx)).partly_lost if lost else set()
+        # The restore replaces the role assignments, so a later search can't find these gaps.
+        gaps = (await observe_earlier_users(ctx))["gaps"][:_MAX_NAMED_KEYS]
         return {
             "keys": len(names),
             "names": digest(sorted(names)),
             "lost": sorted(lost - partly_lost)[:_MAX_NAMED_KEYS],
             "partly_lost": sorted(partly_lost)[:_MAX_NAMED_KEYS],
-            # The restore replaces the role assignments, so a later search can't find these gaps.
-            "gaps": (await observe_earlier_users(ctx))["gaps"][:_MAX_NAMED_KEYS],
+            "gaps": gaps,
+            GAP_CAUSES: store_causes(gaps),
         }
 
     async def probe(self, ctx: StepContext) -> ProbeResult:
@@ -485,7 +488,7 @@ class RestoreProductionHsm(OfLivingHsm, RestoreHsm):
             "uri": hsm.uri,
             "storage": az_options(with_writable_container(ctx), RESTORE_RIGHTS),
         }
-        if gaps := ctx.before.get("gaps"):
+        if gaps := load_gaps(ctx.before):
             outputs |= task_outputs(ctx, map(gap_task, gaps))
         expected = _count_keys_before(ctx)
         if expected is None or inventory_if_any(ctx):

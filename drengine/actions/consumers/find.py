@@ -37,6 +37,7 @@ from drengine.common.text import format_count, format_names
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.azure_resources import Consumer, HsmResource
+from drengine.estate.consumers.gaps import load_gaps, store_causes
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import (
     DISK_SET,
@@ -128,6 +129,8 @@ async def discover_consumers(ctx: StepContext) -> PlannedConsumers:
         "subscriptions": list(search.subscriptions),
         "unread": list(search.unread),
     }
+    if search.unread:
+        planned["gap_causes"] = store_causes(search.unread)
     if ctx.values.get("only_sql_servers"):
         planned["only_verified"] = _order_switches(only_verified, ())
     return planned
@@ -461,7 +464,7 @@ class ListManualSwitches(ReadAction):
             for row in manual_switches
         ]
         if not ctx.values.get("searched_again"):
-            tasks += map(gap_task, ctx.plan["consumers"]["unread"])
+            tasks += map(gap_task, load_gaps(ctx.plan["consumers"], "unread"))
         text = f"{format_count(len(tasks), 'is', 'are')} left to switch manually"
         return Verified((ok("consumers", text),), task_outputs(ctx, tasks))
 

@@ -26,7 +26,7 @@ from drengine.actions.key_use.key_users import affects_everything
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.azure.ports import Cloud, HsmData
 from drengine.common.addresses import NamedHsm
-from drengine.common.errors import AzureError, NotAuthorized
+from drengine.common.errors import AzureError
 from drengine.common.shell import and_then
 from drengine.estate.access.chain import LinkResult, LinkState
 from drengine.estate.access.identity import judge_identity
@@ -240,7 +240,8 @@ class KeyStateReader:
     def _note_error(self, error: AzureError) -> ConsumerReading:
         """Keep an error in `errors`, and return the reading of a consumer that can't be read."""
         self.errors.append(error)
-        return ConsumerReading(error=gap_text(error), is_forbidden=isinstance(error, NotAuthorized))
+        lacks_role = why_failed(error) is Failure.ROLE
+        return ConsumerReading(error=gap_text(error), is_forbidden=lacks_role)
 
     async def _read_instance(
         self, instance: Instance, key_uri: str, awaits_reseeding: Callable[[str], bool]

@@ -91,14 +91,8 @@ from drengine.estate.complete_inventory import (
     kept_resources,
     unsearched_users,
 )
-from drengine.estate.consumers.key_users import (
-    GAP,
-    GAP_SUBJECTS,
-    SUBJECT,
-    Notes,
-    gap_remedy,
-    principal_gaps_of,
-)
+from drengine.estate.consumers.gaps import gap_remedy, load_gaps
+from drengine.estate.consumers.key_users import GAP, GAP_SUBJECTS, SUBJECT, Notes, principal_gaps_of
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.differences.check_snapshot import PROTECTED, protected_in
 from drengine.estate.differences.failover_needs import region_findings
@@ -778,7 +772,7 @@ def _gap_findings(ctx: StepContext) -> Iterator[Finding]:
     """
     why = "A recovery doesn't switch a consumer that it can't find."
     subjects = inventory_of(ctx).get(GAP_SUBJECTS) or {}
-    gaps = [str(gap) for gap in inventory_of(ctx).get("gaps") or ()]
+    gaps = load_gaps(inventory_of(ctx))
     principals = principal_gaps_of(inventory_of(ctx))
     unchecked_scopes = [gap for gap in gaps if gap not in principals]
     for texts, severity in ((unchecked_scopes, Severity.WARN), (principals, Severity.INFO)):

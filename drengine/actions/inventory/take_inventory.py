@@ -66,6 +66,7 @@ from drengine.estate.check_findings import REGION_SILENT
 from drengine.estate.complete_inventory import keep_known, path_of
 from drengine.estate.consumers.database_listing import find_refusal
 from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.gaps import store_causes
 from drengine.estate.consumers.key_users import (
     GAP_SUBJECTS,
     PRINCIPAL_GAPS,
@@ -574,6 +575,7 @@ async def _read_consumers(
         members[GAP_SUBJECTS] = subjects
     if gaps:
         members[PRINCIPAL_GAPS] = search.principal_gaps
+        members["gap_causes"] = store_causes(gaps)
     errors = search.errors.items()
     passing = {path: error for path, error in errors if why_failed(error) is Failure.PASSING}
     if passing:

@@ -21,15 +21,14 @@ from drengine.common.errors import AzureError, NoResponse
 from drengine.common.gather import each, gather, read_subscriptions
 from drengine.engine.state.tasks import HSM_ADMINISTRATOR, JobKind, ManualTask
 from drengine.estate.azure_resources import Consumer, Instance, RoleAssignment
+from drengine.estate.consumers.gaps import find_gap_remedy, principal_of
 from drengine.estate.consumers.key_users import (
     InstanceWithKeys,
     KeyUsers,
     ListedResource,
     StoppedInstance,
     describe_gaps,
-    find_gap_remedy,
     list_path,
-    principal_of,
 )
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SCOPE, SWITCHED, as_consumer
 from drengine.estate.hsm.roles import BUILT_IN, allows_key_use
@@ -266,6 +265,8 @@ def gap_task(gap: str, subject: str = "") -> ManualTask:
         return task
     if remedy.advice:
         text += f". {remedy.advice}"
+    if not remedy.command:
+        return replace(task, text=text)
     return replace(task, text=text, command=remedy.command, lead_in=f". {remedy.purpose}")
 
 

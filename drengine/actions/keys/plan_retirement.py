@@ -62,6 +62,7 @@ from drengine.estate.hsm.key_properties import (
 )
 from drengine.estate.hsm.lineage import LINEAGE, Lineage, lineage_of
 from drengine.estate.hsm.standby import StandbyState, recorded_standbys, standby_of, standbys_for
+from drengine.estate.request_failures import Failure, why_failed
 from drengine.runbook.types.catalogue import Needs, Parameter
 
 ALL: Final = "all"
@@ -438,7 +439,8 @@ async def _read_server_losses(ctx: StepContext, users: KeyUsers) -> ConsumerLoss
             if error.transient:
                 raise
             # Resource Graph can show a server whose databases this role can't list.
-            unread.append(f"{gap_text(error)}; that needs the role Reader on {server.id}")
+            needs = f"; that needs the role Reader on {server.id}"
+            unread.append(gap_text(error) + (needs if why_failed(error) is Failure.ROLE else ""))
             return []
         return [
             f"{server.name}/{database.name}"

@@ -76,6 +76,7 @@ class PlannedConsumers(TypedDict):
         lost_region: the region whose consumers can't be switched; null if there is none.
         subscriptions: the subscriptions that were searched.
         unread: the scopes that could not be searched.
+        gap_causes: the cause of each of these. Absent if there are none.
     """
 
     switched: list[SwitchedConsumer]
@@ -89,3 +90,4 @@ class PlannedConsumers(TypedDict):
     lost_region: NotRequired[str | None]
     subscriptions: list[str]
     unread: list[str]
+    gap_causes: NotRequired[dict[str, dict[str, str]]]

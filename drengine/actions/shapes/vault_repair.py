@@ -15,6 +15,7 @@ class VaultConsumers(TypedDict):
         identities: principals with access that are known not to be Entra groups.
         stopped: the ids of the stopped instances that use it.
         gaps: the scopes that may hide further consumers; `subscriptions`: how many were searched.
+        gap_causes: the cause of each gap.
     """
 
     resource_id: str
@@ -22,6 +23,7 @@ class VaultConsumers(TypedDict):
     identities: list[str]
     stopped: list[str]
     gaps: list[str]
+    gap_causes: NotRequired[dict[str, dict[str, str]]]
     subscriptions: int
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from drengine.cli import output
 from drengine.cli.layout import LabelRow, Layout, current_layout
-from drengine.estate.consumers.key_users import with_remedy
+from drengine.estate.consumers.gaps import with_remedy
 from drengine.estate.recovery.loss_forecast import BLOCKED, UNKNOWN, Forecast, LossForecast
 
 if TYPE_CHECKING:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from drengine.common.addresses import is_on_host
 from drengine.common.errors import AzureError
-from drengine.common.shell import command
 from drengine.estate.azure_resources import (
     Consumer,
     Instance,
@@ -17,10 +16,14 @@ from drengine.estate.azure_resources import (
     Protector,
     RoleAssignment,
 )
+from drengine.estate.consumers.gaps import GapText, load_gaps
+from drengine.estate.consumers.gaps import principal_of as principal_of  # noqa: PLC0414
+from drengine.estate.consumers.gaps import with_remedy as with_remedy  # noqa: PLC0414
 from drengine.estate.consumers.kinds import KINDS, MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.estate.consumers.named_servers import lists_key, server_principal, title_of
 from drengine.estate.hsm.roles import ADMINISTRATOR, WITHOUT_KEY_USE
 from drengine.estate.inventory import NamedServerEntry
+from drengine.estate.request_failures import FailedRead
 
 CONSUMER_KEY: Final = "consumer-key"
 """The rule of the daily check's findings about a consumer without its key, which is the subject."""
@@ -46,10 +49,6 @@ Notes = dict[str, str]
 APPLICATION: Final = "application"
 """The kind of a consumer that `drengine.yaml` names."""
 
-_RESPONSE: Final = re.compile(r".*? answered \d{3}(?: [\w.]+)?(?: \([\w.]+\))?")
-_PRINCIPAL: Final = re.compile(r"principal (\S+) ")
-_KEYS_REFUSED: Final = re.compile(r"listing the keys of https://([\w-]+)\..* answered 403\b")
-_REFUSED: Final = re.compile(r"subscription(?: |s/)([0-9a-f-]{36}).* answered 403\b")
 _LIST_PATH: Final = re.compile(r"/subscriptions/([^/]+)/providers/[^/]+/[^/]+")
 
 GRAPH: Final = "Resource Graph"
@@ -203,12 +202,13 @@ class KeyUsers:
         for role in self.roles or ():
             if role.principal.lower() not in self.principals and role.role not in self.without_use:
                 keys_by_principal.setdefault(role.principal.lower(), set()).add(key_of_role(role))
-        gaps = {}
+        gaps: dict[str, str] = {}
         for principal, keys in sorted(keys_by_principal.items()):
             keys_text = _describe_keys(keys)
-            text = (
+            text = GapText.of(
                 f"principal {principal} may use {keys_text}, and belongs to no resource that"
-                " was found; it may be an application, a group, or in an unreadable subscription"
+                " was found; it may be an application, a group, or in an unreadable subscription",
+                {"principal": principal},
             )
             if "" in keys:  # a role that covers all keys
                 gaps[text] = principal
@@ -357,12 +357,9 @@ class KeyUsers:
 
 
 def gap_text(error: AzureError) -> str:
-    """Return an error's message up to its status and code, so that equal causes have equal texts.
-
-    The service's own message is cut off, because it can contain times and tracking ids.
-    """
-    match = _RESPONSE.match(error.message)
-    return match[0] if match else error.message
+    """Return the sentence of a failed read, with its cause. Equal causes have equal texts."""
+    read = FailedRead.of(error)
+    return GapText.of_read(read.text, read)
 
 
 def list_path(subscription: str, kind: str) -> str:
@@ -391,8 +388,7 @@ def _error_subjects(errors: Mapping[str, AzureError]) -> dict[str, str]:
     for path, error in sorted(errors.items()):
         text = gap_text(error)
         if list_match := _LIST_PATH.fullmatch(path):
-            _, _, cause = text.partition(": ")
-            failed_lists.setdefault((list_match[1], cause), {})[text] = path
+            failed_lists.setdefault((list_match[1], error.outcome), {})[text] = path
         else:
             subjects[text] = gap_subject(path, error)
     for (subscription, cause), paths in failed_lists.items():
@@ -400,6 +396,7 @@ def _error_subjects(errors: Mapping[str, AzureError]) -> dict[str, str]:
         error = errors[path]
         if len(paths) > 1:
             text = f"listing the resources of the subscription {subscription}: {cause}"
+            text = GapText.of_read(text, FailedRead.of(error))
             path = f"/subscriptions/{subscription}/providers"
         subjects[text] = gap_subject(path, error)
     return subjects
@@ -413,70 +410,16 @@ def gap_subject(path: str, error: AzureError) -> str:
 
 def note_failure(notes: Notes, consequence: str, path: str, error: AzureError) -> None:
     """Add to `notes` what an inventory lacks (`consequence`) because reading `path` has failed."""
-    notes[f"{consequence}: {gap_text(error)}"] = gap_subject(path, error)
+    read = FailedRead.of(error)
+    notes[GapText.of_read(f"{consequence}: {read.text}", read)] = gap_subject(path, error)
 
 
 def principal_gaps_of(inventory: Mapping[str, Any]) -> list[str]:
     """Return the gaps of an inventory that are about an unknown principal."""
-    gaps = [str(gap) for gap in inventory.get("gaps") or ()]
+    gaps = load_gaps(inventory)
     if PRINCIPAL_GAPS in inventory:
         return [gap for gap in gaps if gap in inventory[PRINCIPAL_GAPS]]
     return [gap for gap in gaps if principal_of(gap)]  # an earlier release took the inventory
-
-
-def principal_of(gap: str) -> str:
-    """Return the principal's id in a sentence of `KeyUsers.gaps`; empty if it is a failed read.
-
-    The text is parsed because the facts that approvers sign, and the inventories and journals of
-    released versions, have nothing else.
-    """
-    match = _PRINCIPAL.match(gap)
-    return match[1] if match else ""
-
-
-def gap_remedy(gap: str) -> str:
-    """Return the remedy for a sentence of `KeyUsers.gaps`; empty if none is known."""
-    remedy = find_gap_remedy(gap)
-    if remedy is None:
-        return ""
-    advice = f"{remedy.advice}. " if remedy.advice else ""
-    return f"{advice}{remedy.purpose}: {remedy.command}"
-
-
-class GapRemedy(NamedTuple):
-    """What to do about an unchecked scope: any advice, and a command with what it is for."""
-
-    advice: str
-    purpose: str
-    command: str
-
-
-def find_gap_remedy(gap: str) -> GapRemedy | None:
-    """Return the remedy for a sentence of `KeyUsers.gaps`, or None.
-
-    For an unknown principal, that is to name it in `drengine.yaml`. For a read that was refused
-    with 403, it is to get the role Reader on the subscription.
-    """
-    if principal := principal_of(gap):
-        advice = (
-            f"If it is an application, an owner adds 'NAME: {principal}' under 'consumers' in"
-            " drengine.yaml, and signs that with 'drengine init'"
-        )
-        return GapRemedy(advice, "To identify it", command("az ad sp show --id {}", principal))
-    if hsm := _KEYS_REFUSED.match(gap):
-        advice = "Look for unknown principals in the roles at /, /keys and each /keys/NAME"
-        roles = command("az keyvault role assignment list --hsm-name {} --scope /", hsm[1])
-        return GapRemedy(advice, "To list them", roles)
-    if refused := _REFUSED.search(gap):
-        grant = "az role assignment create --role Reader --assignee PRINCIPAL --scope {}"
-        return GapRemedy("", "To get read access", command(grant, f"/subscriptions/{refused[1]}"))
-    return None
-
-
-def with_remedy(gap: str) -> str:
-    """Return a sentence about an unchecked scope, followed by its remedy if it has one."""
-    remedy = gap_remedy(gap)
-    return f"{gap}. {remedy}" if remedy else gap
 
 
 def _keys_of(consumer: Consumer) -> list[str]:

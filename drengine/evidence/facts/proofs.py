@@ -19,6 +19,7 @@ from drengine.common.json_values import count, flag, mapping, objects, text, tex
 from drengine.common.text import format_count
 from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE, StepStatus
 from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.gaps import load_gaps
 from drengine.estate.consumers.key_state import HasKey
 from drengine.estate.recovery.outcome import (
     LOSSES,
@@ -613,7 +614,7 @@ def consumer_search_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
     return UsersFacts(
         without_key=tuple(sorted(consumers, key=lambda consumer: not consumer.to_switch)),
         without_primary=texts(evidence.get("without_primary")),
-        gaps=texts(evidence.get("gaps")),
+        gaps=tuple(load_gaps(evidence)),
         subscriptions=count(evidence.get("subscriptions")),
         key_count=key_count_in(evidence),
         stopped=texts(evidence.get("stopped")),

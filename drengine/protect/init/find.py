@@ -16,7 +16,8 @@ from drengine.common.errors import AzureError, InputError
 from drengine.common.text import format_names
 from drengine.estate.azure_resources import HsmResource, HsmSurvey, find_named
 from drengine.estate.backup_folders import primary_url
-from drengine.estate.consumers.key_users import gap_text, with_remedy
+from drengine.estate.consumers.gaps import with_remedy
+from drengine.estate.consumers.key_users import gap_text
 from drengine.estate.hsm.lineage import lineage_of_tags
 from drengine.estate.hsm.standby import StandbyState, standby_of, standbys_for
 from drengine.estate.inventory import Inventory, SecurityDomainEntry

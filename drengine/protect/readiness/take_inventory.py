@@ -38,6 +38,7 @@ from drengine.estate.backup_folders import (
     with_reported,
 )
 from drengine.estate.complete_inventory import describe_kept
+from drengine.estate.consumers.gaps import load_gaps
 from drengine.estate.consumers.key_users import Notes
 from drengine.estate.differences.replacement import ReplacementHsm
 from drengine.estate.hsm.lineage import LINEAGE, Since, succession
@@ -163,7 +164,7 @@ def write_inventory(
             error.hint = _OUTAGE_HINT
         raise
     # Warn of the scopes that weren't checked, and of entries copied from the previous inventory.
-    notes += [*doc["gaps"], *describe_kept(doc)]
+    notes += [*load_gaps(doc), *describe_kept(doc)]
     if container_url and not doc[BACKUP_CONTAINER]["listed"]:
         # The container couldn't be listed, so record the backups that this machine's runs know of.
         doc = with_reported(doc, container_url, _backups_recorded_by_runs(home, hsm, container_url))

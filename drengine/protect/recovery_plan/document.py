@@ -15,7 +15,7 @@ from drengine.common.files import replace_file
 from drengine.common.times import utc_seconds
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.check_findings import Todo
-from drengine.estate.consumers.key_users import with_remedy
+from drengine.estate.consumers.gaps import load_gaps, with_remedy
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.consumers.named_servers import NAMED_SERVER
 from drengine.estate.inventory import Inventory
@@ -102,7 +102,7 @@ class RecoveryPlan:
             ways=[describe_runbook(way.runbook, way.children.__getitem__) for way in self.ways],
             annex=used_first[:_ANNEX_ROWS],
             key_note=NOTE,
-            gaps=[with_remedy(gap) for gap in self.inventory.get("gaps") or ()],
+            gaps=[with_remedy(gap) for gap in load_gaps(self.inventory)],
         )
 
     def files(self) -> dict[str, bytes]:

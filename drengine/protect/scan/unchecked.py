@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from http import HTTPStatus
 
 from drengine.common.azure_ids import part_of_id
 from drengine.common.shell import command
@@ -12,9 +11,9 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, Barrier, Unread
 from drengine.estate.access.vault_requests import reading_command
 from drengine.estate.access.vault_role import is_known_to_wrap
-from drengine.estate.consumers.key_users import gap_text
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR
+from drengine.estate.request_failures import FailedRead, Failure
 from drengine.present.reading import StoreReading, TenantReading
 from drengine.protect.scan.findings import Level, ScanFinding
 
@@ -30,11 +29,12 @@ def list_unchecked(tenant: TenantReading) -> Iterator[ScanFinding]:
         # The path of a resource has its name after its type, and that of a list ends there.
         subject = "/".join(path.lower().partition("/providers/")[2].split("/")[2:]) or subscription
         finding_id = f"unread:{subject or path.strip('/').replace(' ', '-')}".lower()
-        advice, line = error.hint or _RETRY, ""
-        if error.status == HTTPStatus.FORBIDDEN and subscription:
+        read, hint, line = FailedRead.of(error), error.hint or _RETRY, ""
+        advice = read.advise(if_role=hint, otherwise=hint)
+        if read.failure is Failure.ROLE and subscription:
             advice = "The role Reader on the subscription shows it."
             line = command(_GRANT, "Reader", principal, f"/subscriptions/{subscription}")
-        yield ScanFinding(finding_id, Level.UNCHECKED, gap_text(error), advice, line)
+        yield ScanFinding(finding_id, Level.UNCHECKED, read.text, advice, line)
     for store in tenant.stores:
         yield from _unread_in_store(store, principal)
     for pair in tenant.pairs:

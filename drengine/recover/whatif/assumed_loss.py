@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import hsm_name
 from drengine.common.azure_ids import is_same_id, region_key
-from drengine.common.errors import SIGN_IN, AzureError
+from drengine.common.errors import AzureError
 from drengine.common.gather import WITHOUT_RESOURCES, Listing
 from drengine.common.times import DAY_MS, utc_seconds
 from drengine.estate.azure_resources import (
@@ -30,10 +30,9 @@ from drengine.estate.azure_resources import (
     StorageTarget,
 )
 from drengine.estate.backup_folders import account_of, is_secondary
-from drengine.estate.consumers.key_users import gap_text
 from drengine.estate.differences.serving import serving_regions
 from drengine.estate.recovery.loss_forecast import DELETED, PURGED, REGION_LOST, Unread
-from drengine.estate.request_failures import Failure, why_failed
+from drengine.estate.request_failures import FailedRead, Failure
 from drengine.estate.stopped_consumers import REFUSED_AS_STOPPED
 from drengine.estate.storage_survival import REMEDY, why_unreadable
 
@@ -61,7 +60,11 @@ _BLOB_READER: Final = (
     "Assign the role Storage Blob Data Reader on the storage account that has the backups."
 )
 _FIREWALL: Final = "Run this on a machine that the storage account's firewall admits."
-_KEY_READER: Final = "Assign the role Managed HSM Crypto Auditor inside that HSM."
+_HSM_FIREWALL: Final = "Run this on a machine that the HSM's firewall admits."
+_ROLE_BY_PORT: Final = {
+    _STORAGE: _BLOB_READER,
+    _HSM: "Assign the role Managed HSM Crypto Auditor inside that HSM.",
+}
 _NAME_CHECK: Final = (
     "Until the name can be checked, a rebuild under the old name isn't offered. Azure documents no"
     " role for that check; Contributor on the subscription includes it."
@@ -284,7 +287,7 @@ async def _return_none(*_: object) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class _FailedRead:
+class _NotedRead:
     port: str
     text: str
     remedy: str
@@ -294,7 +297,7 @@ class _FailedRead:
 class FailedReads:
     """The reads that have failed in the sessions of one assumed loss."""
 
-    _reads: dict[_FailedRead, None] = field(default_factory=dict)
+    _reads: dict[_NotedRead, None] = field(default_factory=dict)
 
     def watch(self, cloud: Cloud) -> Cloud:
         """Return a view of a cloud that notes its failed reads here."""
@@ -317,7 +320,8 @@ class FailedReads:
             return  # a stopped consumer is named as such, and no role or retry would help
         if method == "ask" and error.status == HTTPStatus.FORBIDDEN:
             return  # the only question was whether the HSM responds
-        self._reads[_FailedRead(port, gap_text(error), _find_remedy(error, port, method))] = None
+        read = FailedRead.of(error)
+        self._reads[_NotedRead(port, read.text, _find_remedy(read, port, method))] = None
 
     def explains(self, message: str) -> bool:
         """Return whether a message contains the error text of one of the failed reads."""
@@ -370,17 +374,9 @@ def _gaps_in(response: object) -> Mapping[str, AzureError]:
     return response.gaps if isinstance(response, (Listing, HsmSurvey)) else {}
 
 
-def _find_remedy(error: AzureError, port: str, method: str) -> str:
-    """Return advice for a failed read: after a 403, a role or the firewall; otherwise a retry."""
-    failure = why_failed(error)
-    if failure is Failure.SIGN_IN:
-        return f"Sign in again with '{SIGN_IN}'."
-    if error.status != HTTPStatus.FORBIDDEN:
-        return _TRY_AGAIN
-    if port == _STORAGE:
-        return _BLOB_READER if failure is Failure.ROLE else _FIREWALL
-    if failure is Failure.FIREWALL:
-        return "Run this on a machine that the HSM's firewall admits."
-    if port == _HSM:
-        return _KEY_READER
-    return _NAME_CHECK if method == "check_name" else _READER
+def _find_remedy(read: FailedRead, port: str, method: str) -> str:
+    """Return advice for a failed read, which names the role or firewall of its port."""
+    if read.failure is Failure.FIREWALL:
+        return _FIREWALL if port == _STORAGE else _HSM_FIREWALL
+    role = _NAME_CHECK if method == "check_name" else _ROLE_BY_PORT.get(port, _READER)
+    return read.advise(if_role=role, otherwise=_TRY_AGAIN)

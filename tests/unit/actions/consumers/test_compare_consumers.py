@@ -195,7 +195,9 @@ def test_the_right_address_is_not_enough_without_a_role_that_is_known(with_role)
 
 def test_a_consumer_that_the_operator_may_not_read_is_reported_as_a_missing_permission():
     tenant = Tenant(consumer("disks", DISK_SET))
-    tenant.error = NotAuthorized("reading disks answered 403", status=403)
+    tenant.error = NotAuthorized(
+        "reading disks answered 403", status=403, service_code="AuthorizationFailed"
+    )
 
     (change,) = compared("consumers", tenant)
 

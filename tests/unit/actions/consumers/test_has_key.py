@@ -41,7 +41,7 @@ HOST = "target.managedhsm.azure.net"
 KEY = f"https://{HOST}/keys/data"
 DISKS = Consumer("/disks", DISK_SET, "disks", "rg", "westeurope", "s", f"{KEY}/1", ("own",))
 INSTANCE = Instance("/mi", "mi", "rg", "westeurope", "Ready", "GP", "", ("own",))
-FORBIDDEN = NotAuthorized("reading it answered 403", status=403)
+FORBIDDEN = NotAuthorized("reading it answered 403", status=403, service_code="AuthorizationFailed")
 CLOSED = {"defaultAction": "Deny", "bypass": "None"}
 
 

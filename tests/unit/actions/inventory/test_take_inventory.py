@@ -24,7 +24,12 @@ STANDBY = {"id": "/subscriptions/dr/resourceGroups/rg/providers/x/y/spare", "nam
 YESTERDAY = "2026-11-19T04:17:00Z"
 BY_HAND = Endpoint(ENDPOINT, "source", "westeurope", SUBNET, "10.0.0.4", records={ZONE: 30})
 PREVIOUS = {"taken_at": YESTERDAY, "hsm": {"name": "source"}, "endpoints": [BY_HAND.to_json()]}
-REFUSED = NotAuthorized("reading: arm answered 403 AuthorizationFailed: request 4711", status=403)
+REFUSED = NotAuthorized(
+    "arm answered 403 AuthorizationFailed",
+    operation="reading",
+    quotation="request 4711",
+    status=403,
+)
 UNKNOWN = f"the DNS record of the private endpoint {ENDPOINT} is not known"
 
 

@@ -33,7 +33,7 @@ from drengine.estate.hsm.standby import Standby
 from drengine.estate.signed_estate import SignedEstate
 from drengine.runbook.types.findings import Findings, all_hold
 
-FORBIDDEN = AzureError("forbidden", status=403)
+FORBIDDEN = AzureError("forbidden", status=403, service_code="AuthorizationFailed")
 TEN_YEARS = KeptBackup("sales", "2026-06-01T00:00:00Z", "2036-06-01T00:00:00Z")
 
 

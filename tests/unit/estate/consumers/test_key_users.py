@@ -17,13 +17,13 @@ from drengine.estate.azure_resources import (
     Protector,
     RoleAssignment,
 )
+from drengine.estate.consumers.gaps import with_remedy
 from drengine.estate.consumers.key_users import (
     InstanceWithKeys,
     KeyUsers,
     gap_text,
     list_path,
     principal_gaps_of,
-    with_remedy,
 )
 from drengine.estate.consumers.kinds import STORAGE_ACCOUNT
 from drengine.estate.hsm.roles import (
@@ -90,9 +90,11 @@ def test_only_an_unknown_principal_that_may_use_the_key_is_a_gap():
 
 
 def test_a_gap_has_the_same_text_whatever_tracking_id_the_service_adds():
-    text = "listing the keys of mi-a: management.azure.com answered 500 InternalError: id {}"
-    first, second = (gap_text(AzureError(text.format(number))) for number in (1, 2))
-    assert first == second == text.partition(": id")[0]
+    first, second = (
+        gap_text(AzureError("it failed", operation="listing", quotation=f"id {number}"))
+        for number in (1, 2)
+    )
+    assert first == second == "listing: it failed"
 
 
 def test_a_resource_of_an_unknown_kind_without_an_identity_is_a_gap_and_no_user():
@@ -123,9 +125,15 @@ def test_a_custom_role_is_a_gap_unless_its_definition_allows_no_use(
 SUBSCRIPTION = "11111111-0000-4000-8000-111111111111"
 
 
-def refusal(doing, status=403):
-    message = f"{doing}: management.azure.com answered {status} Denied: at 12:00"
-    return AzureError(message, status=status, service_code="Denied")
+def refusal(doing, status=403, code="AuthorizationFailed"):
+    return AzureError(
+        f"management.azure.com answered {status} {code}",
+        operation=doing,
+        scope=f"https://management.azure.com/subscriptions/{SUBSCRIPTION}/providers/a/b",
+        quotation="at 12:00",
+        status=status,
+        service_code=code,
+    )
 
 
 def test_the_subject_of_a_gap_is_its_path_and_response_however_it_is_worded():
@@ -134,8 +142,8 @@ def test_the_subject_of_a_gap_is_its_path_and_response_however_it_is_worded():
     def subjects(error):
         return list(KeyUsers((), ()).with_errors({path: error}).gap_subjects.values())
 
-    assert subjects(refusal("listing")) == subjects(refusal("reading")) == [f"{path} 403 Denied"]
-    assert subjects(refusal("listing", 409)) == [f"{path} 409 Denied"]
+    assert subjects(refusal("listing")) == subjects(refusal("reading"))
+    assert subjects(refusal("listing", 409, "Denied")) == [f"{path} 409 Denied"]
 
 
 def test_a_gap_names_the_line_or_the_command_that_settles_it():

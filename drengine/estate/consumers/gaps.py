@@ -1,0 +1,115 @@
+"""Keep the cause of an unchecked scope with its sentence, and give its remedy. Pure.
+
+Plans, signed facts, inventories and evidence list gaps as sentences. Where a remedy is shown later,
+`store_causes` puts their causes beside that list, and `load_gaps` joins the two again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple, cast
+from urllib.parse import urlsplit
+
+from drengine.common.azure_ids import part_of_id
+from drengine.common.json_values import mapping, texts
+from drengine.common.shell import command
+from drengine.estate.consumers import earlier_gaps
+from drengine.estate.request_failures import ADVICE, FailedRead, Failure
+
+GAP_CAUSES: Final = "gap_causes"
+"""The member beside a stored list of gaps: a sentence -> the `cause` of its `GapText`."""
+
+
+class GapText(str):  # noqa: SLOT000 - it has an attribute
+    """The sentence about an unchecked scope or an unknown principal, with its cause.
+
+    Attributes:
+        cause: the `principal`, or the `failure` and `scope` of a `FailedRead`; else empty.
+    """
+
+    cause: Mapping[str, str]
+
+    @classmethod
+    def of(cls, text: str, cause: Mapping[str, str]) -> GapText:
+        """Return a sentence with this cause."""
+        gap = cls(text)
+        gap.cause = cause
+        return gap
+
+    @classmethod
+    def of_read(cls, text: str, read: FailedRead) -> GapText:
+        """Return a sentence about a failed read."""
+        return cls.of(text, {"failure": str(read.failure), "scope": read.scope})
+
+
+def cause_of(gap: str) -> Mapping[str, str]:
+    """Return a gap's cause. A plain text has none, unless it is a sentence of a release."""
+    return gap.cause if isinstance(gap, GapText) else earlier_gaps.parse_cause(gap)
+
+
+def store_causes(gaps: Iterable[str]) -> dict[str, dict[str, str]]:
+    """Return the value of `GAP_CAUSES` for these gaps."""
+    return {str(gap): dict(cause_of(gap)) for gap in gaps}
+
+
+def load_gaps(holder: Mapping[str, Any], member: str = "gaps") -> list[str]:
+    """Return the gaps that a stored document lists in `member`, with the causes that it has."""
+    causes = mapping(holder.get(GAP_CAUSES))
+    return [
+        GapText.of(gap, cast("Mapping[str, str]", mapping(causes[gap]))) if gap in causes else gap
+        for gap in texts(holder.get(member))
+    ]
+
+
+def principal_of(gap: str) -> str:
+    """Return the id of a gap's unknown principal; empty if it is about something else."""
+    return cause_of(gap).get("principal", "")
+
+
+class GapRemedy(NamedTuple):
+    """What to do about an unchecked scope: any advice, and any command with what it is for."""
+
+    advice: str
+    purpose: str = ""
+    command: str = ""
+
+
+def find_gap_remedy(gap: str) -> GapRemedy | None:
+    """Return the remedy for a gap; None if none is known, or if the read only needs repeating."""
+    cause = cause_of(gap)
+    if principal := cause.get("principal"):
+        advice = (
+            f"If it is an application, an owner adds 'NAME: {principal}' under 'consumers' in"
+            " drengine.yaml, and signs that with 'drengine init'"
+        )
+        return GapRemedy(advice, "To identify it", command("az ad sp show --id {}", principal))
+    failure, scope = cause.get("failure"), urlsplit(cause.get("scope", ""))
+    if failure in ADVICE:
+        return GapRemedy(ADVICE[Failure(failure)])
+    if failure != Failure.ROLE:
+        return None
+    if scope.path == "/keys":
+        advice = "Look for unknown principals in the roles at /, /keys and each /keys/NAME"
+        roles = "az keyvault role assignment list --hsm-name {} --scope /"
+        return GapRemedy(advice, "To list them", command(roles, scope.netloc.partition(".")[0]))
+    if subscription := part_of_id(scope.path, "subscriptions"):
+        grant = "az role assignment create --role Reader --assignee PRINCIPAL --scope {}"
+        return GapRemedy("", "To get read access", command(grant, f"/subscriptions/{subscription}"))
+    return None
+
+
+def gap_remedy(gap: str) -> str:
+    """Return the remedy for a gap as a text; empty if none is known."""
+    remedy = find_gap_remedy(gap)
+    if remedy is None:
+        return ""
+    if not remedy.command:
+        return f"{remedy.advice}."
+    advice = f"{remedy.advice}. " if remedy.advice else ""
+    return f"{advice}{remedy.purpose}: {remedy.command}"
+
+
+def with_remedy(gap: str) -> str:
+    """Return a sentence about an unchecked scope, followed by its remedy if it has one."""
+    remedy = gap_remedy(gap)
+    return f"{gap}. {remedy}" if remedy else gap
