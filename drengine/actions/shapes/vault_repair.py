@@ -34,6 +34,8 @@ class VaultOutlook(TypedDict):
         for_people: [id, text, advice] of each cause that no run removes.
         needed_teams: who must act before this account can send a repair.
         regaining: the consumers that are left out, but gain from a shared repair.
+        unproved: the consumers that get a grant, although a group may give them access.
+        without_grant: the resources that name a key, and to which no run gives a grant.
     """
 
     why_unknown: str
@@ -42,6 +44,8 @@ class VaultOutlook(TypedDict):
     for_people: list[list[str]]
     needed_teams: NotRequired[list[str]]
     regaining: NotRequired[list[str]]
+    unproved: NotRequired[list[str]]
+    without_grant: NotRequired[list[str]]
 
 
 class VaultPresence(TypedDict):
@@ -57,11 +61,13 @@ class VaultChange(AccessRepair, total=False):
         undelete: when the vault was deleted.
         vault_grant: [principal, the resource id of a key] of a missing Azure role.
         vault_policy: the principal whose access policy lacks a permission.
+        permissions: those that the policy gets, if they are more than get, wrapKey and unwrapKey.
     """
 
     undelete: str
     vault_grant: list[str]
     vault_policy: str
+    permissions: list[str]
 
 
 class VaultRepairs(TypedDict):

@@ -120,6 +120,7 @@ class KeyCount:
         without_key, unconfirmed: the names of the checked consumers that lack their key, and of
             those for which that is unknown. Follow-up runs of earlier releases recorded no names.
         on_partner: the lost instances in `total` whose databases all serve from their partner.
+        store: `HSM` or `vault`.
     """
 
     with_key: int
@@ -128,6 +129,7 @@ class KeyCount:
     without_key: tuple[str, ...] = field(default=(), metadata={"stored": False})
     unconfirmed: tuple[str, ...] = field(default=(), metadata={"stored": False})
     on_partner: tuple[str, ...] = field(default=(), metadata={"stored": False})
+    store: str = field(default="HSM", metadata={"stored": False})
 
     @property
     def known(self) -> int:
@@ -152,7 +154,7 @@ class KeyCount:
         parts = []
         not_recovered = (*self.without_key, *self.written_off)
         if not self.with_key:
-            parts.append("only the HSM")
+            parts.append(f"only the {self.store}")
         if not_recovered:
             parts.append(f"without {_name_first(not_recovered)}")
         if self.unconfirmed:
@@ -202,6 +204,9 @@ class UsersFacts:
         revoked: `NAME: REASON` of those that don't, because they lack their key on purpose.
         written_off_databases: see `WRITTEN_OFF_DATABASES`. It is not in `facts.json`.
         serving_partners: see `SERVING_PARTNERS`. It isn't there either.
+        server_databases: `SERVER/NAME` -> status, for the databases of SQL Database servers.
+        restored: what a vault's run has restored and read back, as noun phrases.
+        unsettled: the consumers of a known service that a vault's run couldn't confirm.
     """
 
     without_key: tuple[ConsumerFacts, ...]
@@ -217,6 +222,11 @@ class UsersFacts:
     serving_partners: Mapping[str, str] = field(
         default_factory=dict, hash=False, metadata={"stored": False}
     )
+    server_databases: Mapping[str, str] = field(
+        default_factory=dict, hash=False, metadata={"stored": False}
+    )
+    restored: tuple[str, ...] = field(default=(), metadata={"stored": False})
+    unsettled: tuple[str, ...] = field(default=(), metadata={"stored": False})
 
     @property
     def gaps_with_remedies(self) -> list[str]:

@@ -627,6 +627,11 @@ def consumer_search_of(traces: Sequence[ChainTrace]) -> UsersFacts | None:
             instance: text(partner)
             for instance, partner in mapping(evidence.get(SERVING_PARTNERS)).items()
         },
+        server_databases={
+            name: text(status) for name, status in mapping(evidence.get("server_databases")).items()
+        },
+        restored=texts(evidence.get("restored")),
+        unsettled=texts(evidence.get("unsettled")),
     )
 
 
