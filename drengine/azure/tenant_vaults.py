@@ -21,7 +21,13 @@ from drengine.azure.vaults import KeyVaults
 from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each, gather, read_subscriptions
-from drengine.estate.access.vault_reading import DeletedVault, VaultRead, VaultResource, VaultRole
+from drengine.estate.access.vault_reading import (
+    KEY_USE,
+    DeletedVault,
+    VaultRead,
+    VaultResource,
+    VaultRole,
+)
 from drengine.estate.access.vault_requests import (
     ENCRYPTION_USER,
     VAULT_ROLE_NAMES,
@@ -157,14 +163,19 @@ class TenantVaults(KeyVaults):
         what, body = f"recovering the deleted vault {vault.name}", undelete_body(vault, tenant)
         await self._documents.send(what, "PUT", quote(vault.id), KEY_VAULT.newest, body)
 
-    async def add_policy(self, vault_id: str, principal: str) -> None:
+    async def add_policy(
+        self, vault_id: str, principal: str, permissions: Sequence[str] = KEY_USE
+    ) -> None:
         vault = await self._read(vault_id)
         if vault is None or vault.uses_roles:
             raise AzureError(
                 "the vault was deleted, or now uses Azure roles; nothing was sent", transient=True
             )
         what = f"adding an access policy for {principal} to the vault {vault.name}"
-        path, body = f"{quote(vault.id)}/accessPolicies/add", policy_body(vault, principal)
+        path, body = (
+            f"{quote(vault.id)}/accessPolicies/add",
+            policy_body(vault, principal, permissions),
+        )
         await self._documents.send(what, "PUT", path, KEY_VAULT.newest, body)
 
     async def put_key_role(self, scope: str, principal: str) -> None:

@@ -296,7 +296,8 @@ def data_age(
         why=_BACKUP_AFTER_INCIDENT if is_after_incident and not start.is_first else "",
     )
     if leaves_region and not plan.root.discovery.get("like") and backup_ms is None:
-        why = "the HSM survived, so no backup was restored"
+        survivor = "keys" if "lost_primaries" in plan.root.discovery else "HSM"
+        why = f"the {survivor} survived, so no backup was restored"
         return _without_measurement(replace(objective, target_ms=None), why)
     if mapping(plan.root.discovery.get("adopted_candidate")).get("has_keys"):
         why = "the keys were restored outside drengine, from a backup that isn't known"
