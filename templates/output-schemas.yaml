@@ -312,6 +312,7 @@ objects:
     findings: ScanFinding[] - What is broken, would hurt later, or wasn't checked, in that order.
     ignored: ScanFinding[] - The findings that --ignore has accepted.
     notes: string[] - Limits of the scan that don't affect the exit code.
+    present: Present - The outages. Each document of `recover` has this key, too.
     requests: RequestKind[] - Each kind of request, once for each outcome.
     next: string[] - Suggested shell commands for people, with comments.
   KeyStore:
@@ -332,6 +333,18 @@ objects:
   ChainLink:
     state: =ok|=broken|=unread - Whether the link works.
     evidence: string - What shows that, or why it wasn't read.
+  Present:
+    read_ms: integer - When the reading of the tenant began.
+    outages: Outage[] - The one with the nearest deadline first.
+    unread: string[] - The resources, subscriptions and key stores that may hide an outage.
+  Outage:
+    kind: =no-key|=no-primary|=silent-store - Consumers lack their key, a failover group's primary doesn't respond, or a key store doesn't.
+    store: string - The name of the HSM or vault; for a group, that of its secondary.
+    group: string - The name of the failover group; empty for other kinds.
+    consumers: string[] - The resource ids.
+    deadline_ms: integer|null - When auto-heal may end; null if that isn't known or doesn't apply.
+    next: string - The command that starts its recovery.
+    elsewhere: boolean - Whether it doesn't concern the store that the kit or an option of `recover` names.
   ScanFinding:
     id: string - The value for --ignore. It is the same in every scan.
     rule: string - The kind of finding, with which the id begins.

@@ -20,6 +20,7 @@ from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from pkgutil import resolve_name
+from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from azure.core.credentials import AccessTokenInfo, TokenRequestOptions
@@ -91,6 +92,8 @@ _NEW_ASSERTION_HINT: Final = (
     " For long runs use --auth environment with an AZURE_FEDERATED_TOKEN_FILE that is kept current."
 )
 _MFA_METHODS: Final = ("mfa", "ngcmfa")
+_LOADING_CLI: Final = Lock()
+"""The Azure CLI has circular imports, and writes its configuration files when it starts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,11 +201,14 @@ class AzureSession:
 # The Azure CLI's library blocks for as long as the network lets it, so it runs on a thread with a
 # time limit. It also keeps its configuration folder for the life of the process: there can be only
 # one `AZURE_CONFIG_DIR`.
-async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> AzureSession:
+async def session_of(
+    auth: AuthKind, lab: bool, subscription: str = "", *, is_aside: bool = False
+) -> AzureSession:
     """Return a session as `open_session` does, without blocking the event loop.
 
     Parameters:
         subscription: an id; empty for the subscription of the environment or the Azure CLI.
+        is_aside: another thread may be printing a result, so stdout must not be redirected.
 
     Raises:
         AzureError: transient; the Azure CLI did not finish in time.
@@ -213,7 +219,7 @@ async def session_of(auth: AuthKind, lab: bool, subscription: str = "") -> Azure
     if auth != "azure-cli":
         return begin()
     # azure-cli-core prints messages, and stdout is for results
-    with contextlib.redirect_stdout(sys.stderr):
+    with contextlib.nullcontext() if is_aside else contextlib.redirect_stdout(sys.stderr):
         return await _call_cli("signing in with the account", begin)
 
 
@@ -432,15 +438,17 @@ def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, 
             encrypted and can't be opened.
         AzureError: the sign-in service can't be reached.
     """
-    _require_cli_library()
-    from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this method)
-    from azure.cli.core._profile import Profile  # noqa: PLC0415
-    from knack.util import CLIError  # noqa: PLC0415
-    from requests import RequestException  # noqa: PLC0415
+    with _LOADING_CLI:
+        _require_cli_library()
+        from azure.cli.core import get_default_cli  # noqa: PLC0415 (150 ms, only for this method)
+        from azure.cli.core._profile import Profile  # noqa: PLC0415
+        from knack.util import CLIError  # noqa: PLC0415
+        from requests import RequestException  # noqa: PLC0415
 
     try:
-        _configure_msal()
-        cli = get_default_cli()
+        with _LOADING_CLI:
+            _configure_msal()
+            cli = get_default_cli()
         login = Profile(cli_ctx=cli).get_login_credentials(subscription or None)
         return _cli_endpoints(cli.cloud), *login
     except RequestException as error:

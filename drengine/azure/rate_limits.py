@@ -30,6 +30,18 @@ principal in the public cloud. Other clouds have hourly limits, which they enfor
 LONGEST_PAUSE_SECONDS: Final = 30.0
 """Longer waits are left to the engine, whose waits outlive this process."""
 
+_SPARE_READS: Final = 100
+"""A loop that yields reads only while less than this much of a bucket is spent."""
+
+_YIELD_SECONDS: Final = 0.2
+
+_REFILLED_AT: Final[dict[tuple[str, bool], float]] = {}
+"""A budget's name, and whether the loops yield -> when Azure has refilled what they have read."""
+
+
+def _count_spent(budget: str, *, yields: bool) -> float:
+    return max(_REFILLED_AT.get((budget, yields), 0.0) - time.monotonic(), 0.0) * PER_SECOND
+
 
 class Budget:
     """A token bucket of reads that refills continuously. When it is empty, a read must wait.
@@ -90,6 +102,12 @@ class Pace:
         self._lab_lead_seconds = 0.0
         self._make_budget = _SHARED.get() or (lambda _, seconds: Budget(seconds))
         self._last_readings = (0.0, 0.0)
+        self._yields = False
+        self._is_urgent: Callable[[], bool] = lambda: True
+
+    def yield_unless(self, is_urgent: Callable[[], bool]) -> None:
+        """Leave most of each budget to the other loops of this process, unless it `is_urgent`."""
+        self._yields, self._is_urgent = True, is_urgent
 
     def follow(self, lab_clock: Clock) -> None:
         """Use a lab's clock from now on, or the machine's clock whenever that runs faster."""
@@ -104,15 +122,29 @@ class Pace:
             budget: the name of the budget that the read is taken from; empty for none.
         """
         if budget:
-            if budget not in self._budgets:
-                self._budgets[budget] = self._make_budget(budget, self._seconds)
-            await self._sleep(self._budgets[budget].take())
+            await self._take(budget)
         while True:  # a pause may begin while it waits for its turn
             await self._sleep(self._pause_left(budget or host))
             async with self._slots:
                 if self._pause_left(budget or host) <= 0:
                     yield
                     return
+
+    async def _take(self, name: str) -> None:
+        """Wait for a read from a budget, which a loop on another thread may be using, too."""
+
+        def count_all_spent() -> float:
+            return _count_spent(name, yields=True) + _count_spent(name, yields=False)
+
+        while not self._is_urgent() and count_all_spent() > _SPARE_READS:  # noqa: ASYNC110 - no event crosses threads
+            await asyncio.sleep(_YIELD_SECONDS)
+        if name not in self._budgets:
+            self._budgets[name] = self._make_budget(name, self._seconds)
+        spent = min(_count_spent(name, yields=self._yields) + 1, BUCKET)
+        _REFILLED_AT[name, self._yields] = time.monotonic() + spent / PER_SECOND
+        # The loop's own bucket doesn't know what the other one has taken.
+        overdrawn = min(count_all_spent() - BUCKET, _count_spent(name, yields=not self._yields))
+        await self._sleep(max(self._budgets[name].take(), overdrawn / PER_SECOND))
 
     def _pause_left(self, name: str) -> float:
         """Return for how many more seconds a budget or host is paused; 0 or less if it is not."""
@@ -157,5 +189,5 @@ _PACES: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, Pace]] = WeakKeyDicti
 
 
 def pace() -> Pace:
-    """Return the `Pace` of the running event loop. A process has only one loop."""
+    """Return the `Pace` of the running event loop."""
     return _PACES.setdefault(asyncio.get_running_loop(), Pace())

@@ -11,8 +11,10 @@ answers.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from threading import RLock
+from typing import Final, TypeVar
 
 import click
 
@@ -23,10 +25,46 @@ from drengine.common.system import discard_input
 
 T = TypeVar("T")
 
+_SCREEN: Final = RLock()
+_open_prompts: Final[list[str]] = []
+
 
 def can_ask(output_format: str = "text") -> bool:
     """Return whether a person can answer: the input is a terminal, and the output isn't JSON."""
     return output_format != "json" and bool(sys.stdin) and sys.stdin.isatty()
+
+
+@contextmanager
+def open_question(prompt: str) -> Iterator[None]:
+    """Let `say_above_question` repeat a prompt while the block waits for its answer."""
+    with _SCREEN:
+        _open_prompts.append(prompt)
+    try:
+        yield
+    finally:
+        _open_prompts.remove(prompt)
+
+
+def undisturbed() -> AbstractContextManager[object]:
+    """Make `say_above_question` wait until the block ends, as while a secret is typed."""
+    return _SCREEN
+
+
+def say_above_question(lines: Sequence[str]) -> None:
+    """Print lines to stderr from any thread. An open question is then shown again below them."""
+    if not lines:
+        return
+    with _SCREEN:
+        prompts = _open_prompts[-1:]
+        if prompts:
+            click.echo("\n" if output.is_plain(sys.stderr) else "\r\x1b[J", nl=False, err=True)
+        elif not output.is_plain(sys.stderr):
+            click.echo("\r\x1b[K", nl=False, err=True)  # a count of responses may be there
+        output.say_wrapped(lines, err=True)
+        for prompt in prompts:
+            discard_input()  # a half-typed answer is no longer visible
+            text = output.fit_to_encoding(output.make_printable(prompt), sys.stderr)
+            click.echo(text, nl=False, err=True)
 
 
 def _begin_decision() -> None:
@@ -42,12 +80,14 @@ def _begin_decision() -> None:
 def ask_text(question: str, default: str | None = None) -> str:
     """Return a line that may have been pasted early. Without a default, Enter asks again."""
     known_responses().clear()
-    return str(click.prompt(question, default, show_default=bool(default), err=True)).strip()
+    with open_question(f"{question} [{default}]: " if default else f"{question}: "):
+        return str(click.prompt(question, default, show_default=bool(default), err=True)).strip()
 
 
 def ask_hidden(question: str, default: str | None = None) -> str:
     """Return a secret exactly as it is typed, without showing it."""
-    return str(click.prompt(question, default, hide_input=True, show_default=False, err=True))
+    with undisturbed():
+        return str(click.prompt(question, default, hide_input=True, show_default=False, err=True))
 
 
 def ask_line(question: str, default: str | None = "") -> str:
@@ -59,13 +99,15 @@ def ask_line(question: str, default: str | None = "") -> str:
 def ask_yes(question: str, *, default: bool | None = False, abort: bool = False) -> bool:
     """Ask a yes-or-no question. Without a default, Enter asks again. With `abort`, no exits."""
     _begin_decision()
-    return click.confirm(question, default=default, abort=abort, err=True)
+    with undisturbed():
+        return click.confirm(question, default=default, abort=abort, err=True)
 
 
 def ask_number(question: str, highest: int, default: int | None = None) -> int:
     """Ask until the person types a number from 1 to `highest`."""
     _begin_decision()
-    return int(click.prompt(question, default, type=click.IntRange(1, highest), err=True))
+    with open_question(f"{question}: "):
+        return int(click.prompt(question, default, type=click.IntRange(1, highest), err=True))
 
 
 def ask_choice(question: str, *choices: str, default: str | None = "") -> str:

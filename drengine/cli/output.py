@@ -13,7 +13,9 @@ import re
 import shutil
 import sys
 import time
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, TextIO
 
 import click
@@ -64,6 +66,8 @@ _REMINDER_SECONDS: Final = 24 * 3600
 
 _reported_at: Final[dict[Hashable, float]] = {}
 """When this command reported each subject. All its threads share this."""
+
+_MORE_JSON: Final[ContextVar[Callable[[], Mapping[str, Any]]]] = ContextVar("more", default=dict)
 
 output_option = click.option(
     "-o",
@@ -261,6 +265,16 @@ def say_to_stderr(text: str = "") -> None:
     _print(text, err=True)
 
 
+@contextmanager
+def adding_to_json(read_members: Callable[[], Mapping[str, Any]]) -> Iterator[None]:
+    """Add members to every JSON result that is printed during the block."""
+    token = _MORE_JSON.set(read_members)
+    try:
+        yield
+    finally:
+        _MORE_JSON.reset(token)
+
+
 def emit(schema: str, document: Mapping[str, Any]) -> int:
     """Print a JSON result to stdout, and return the exit code 0.
 
@@ -269,7 +283,7 @@ def emit(schema: str, document: Mapping[str, Any]) -> int:
     need here, such as `lab exec` or `--kit`.
     """
     # PowerShell decodes a pipe with the console's code page, which only ASCII survives.
-    with_schema = {"schema": schema, **prefixed_json(document)}
+    with_schema = {"schema": schema, **prefixed_json({**document, **_MORE_JSON.get()()})}
     text = json.dumps(with_schema, indent=2, ensure_ascii=IS_WINDOWS)
     click.echo(INVISIBLE.sub(lambda match: f"\\u{ord(match[0]):04x}", text))
     return 0

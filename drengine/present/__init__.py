@@ -1,5 +1,8 @@
-"""Read the present state of a tenant, with only the role Reader. `scan` and `recover` share it.
+"""Read the present state of a tenant, and list its outages. `scan` and `recover` share this.
 
-read      fills the records of `reading`
-requests  keeps account of what Azure has responded
+session   signs in for one reading, which needs only the role Reader
+read      fills the records of `reading`; `requests` keeps account of Azure's responses
+outages   `list_outages`, the one decision about what is down
+focus     which outages concern the store that `recover` works on, and which are elsewhere
+watch     takes the reading beside `recover`, on a thread
 """

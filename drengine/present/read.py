@@ -13,13 +13,14 @@ from typing import Final, TypeVar
 
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations
 from drengine.actions.access.read_hsm import read_keys, read_roles
-from drengine.actions.key_use.key_users import find_users
+from drengine.actions.key_use.key_users import find_users, is_outage
 from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm
-from drengine.common.azure_ids import part_of_id
-from drengine.common.errors import AzureError
+from drengine.common.azure_ids import group_of, part_of_id
+from drengine.common.errors import AzureError, Throttled
 from drengine.common.gather import each
+from drengine.common.times import DAY_MS, instant_ms, utc_text
 from drengine.estate.access.reading import (
     AccessReading,
     Barrier,
@@ -34,12 +35,16 @@ from drengine.estate.azure_resources import (
     HsmTrace,
     Instance,
     InstanceKey,
+    KeyLoss,
     Vault,
     find_named,
 )
+from drengine.estate.consumers.auto_heal import earliest_start_ms
 from drengine.estate.consumers.database_listing import find_refusal
+from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import KeyUsers, gap_text
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
+from drengine.estate.consumers.outage import date_losses, first_loss, newest_outage
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.present.reading import (
     KeyUser,
@@ -129,6 +134,8 @@ class TenantReader:
             pairs=tuple(await each(partial(self._with_versions, stores), pairs)),
             rows=_list_rows(search),
             errors=self.errors,
+            silent_primaries=await self._find_silent_primaries(groups, search),
+            key_lost_ms=await self._date_key_losses(users),
         )
 
     def _list_users(self, search: KeyUsers) -> list[KeyUser]:
@@ -160,12 +167,52 @@ class TenantReader:
             for instance in instances
         }
         lists = await self._each("Reading failover groups", read, list(places.values()))
-        groups = {
-            frozenset((group.primary.lower(), group.secondary.lower())): group
-            for listed in lists
-            for group in listed
-        }
+        views = sorted((group for listed in lists for group in listed), key=_is_primarys_view)
+        groups = {frozenset((row.primary.lower(), row.secondary.lower())): row for row in views}
         return list(groups.values())
+
+    async def _find_silent_primaries(
+        self, groups: Sequence[FailoverGroup], search: KeyUsers
+    ) -> frozenset[str]:
+        """Return the primaries that only their secondary shows, and that don't respond."""
+        responding = {user.instance.id.lower() for user in search.instances}
+        primaries = {group.primary.lower() for group in groups if not _is_primarys_view(group)}
+        errors = dict(search.errors)
+
+        async def read(primary: str) -> None:
+            try:
+                await self.cloud.sql.get(primary)
+            except AzureError as error:
+                errors[primary] = error
+
+        # A list may omit a lost region's instances, and Resource Graph may lag.
+        await each(read, sorted(primaries - responding - errors.keys()))
+        return frozenset(
+            primary
+            for primary in primaries & errors.keys()
+            if is_outage(errors[primary]) and not isinstance(errors[primary], Throttled)
+        )
+
+    async def _date_key_losses(self, users: Sequence[KeyUser]) -> dict[str, int]:
+        """Return when instances may have lost their key, as far as the activity log shows it."""
+        down = {
+            user.consumer: [row for row in user.databases if is_inaccessible(row.status)]
+            for user in users
+            if user.consumer.type == MANAGED_INSTANCE
+        }
+        log: list[KeyLoss] = []
+
+        async def read(group: str) -> None:
+            with suppress(AzureError):  # only the order of the outages depends on it
+                log.extend(await self.cloud.sql.losses(group, utc_text(self.now_ms - DAY_MS)))
+
+        await each(read, sorted({group_of(row.id) for row, databases in down.items() if databases}))
+        lost_ms = {}
+        for instance, databases in down.items():
+            dated = newest_outage(date_losses(instance.name, databases, log, {}))
+            if began_ms := earliest_start_ms(None, instant_ms(first_loss(dated))):
+                lost_ms[instance.id.lower()] = began_ms
+        return lost_ms
 
     async def _with_databases(self, user: KeyUser) -> KeyUser:
         consumer = user.consumer
@@ -352,6 +399,10 @@ class TenantReader:
             return result
 
         return await each(read_and_count, items, at_once=at_once)
+
+
+def _is_primarys_view(group: FailoverGroup) -> bool:
+    return group.role.lower() == "primary"
 
 
 def _list_rows(search: KeyUsers) -> dict[str, Sequence[InstanceKey]]:

@@ -88,6 +88,9 @@ class TenantReading:
         subscriptions: how many were searched completely.
         rows: the lower-case id of each instance whose keys were read -> those keys.
         errors: the id of a resource, or the path of a list -> why it couldn't be read.
+        groups: each as its primary sees it, if that responds.
+        silent_primaries: the lower-case ids of the primaries that don't respond.
+        key_lost_ms: the lower-case id of an instance -> when its databases may have lost their key.
     """
 
     where: CloudIdentity
@@ -99,6 +102,8 @@ class TenantReading:
     pairs: tuple[VaultPair, ...] = ()
     rows: Mapping[str, Sequence[InstanceKey]] = field(default_factory=dict)
     errors: Mapping[str, AzureError] = field(default_factory=dict)
+    silent_primaries: frozenset[str] = frozenset()
+    key_lost_ms: Mapping[str, int] = field(default_factory=dict)
 
 
 def store_of(uri: str, where: CloudIdentity) -> NamedHsm | None:

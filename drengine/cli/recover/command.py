@@ -32,7 +32,7 @@ from drengine.cli.runs.run import (
 )
 from drengine.cli.terminal import Terminal
 from drengine.common.addresses import hsm_name, vault_name
-from drengine.common.errors import DrError, InputError, KitUnavailable, UsageError
+from drengine.common.errors import DrError, GuardError, InputError, KitUnavailable, UsageError
 from drengine.common.read_once import reading_once
 from drengine.evidence.record_fields import RECORD_FIELDS
 from drengine.host.estate_tenant import follow_hsm
@@ -46,9 +46,11 @@ from drengine.runs.drive.options import Outputs, Start
 if TYPE_CHECKING:
     from drengine.azure.auth import AuthKind
     from drengine.cli.recover.operator import TerminalOperator
+    from drengine.cli.recover.outages import OutageReport
     from drengine.cli.recover.planner import TerminalPlanner
     from drengine.host.home import Home
     from drengine.kit.kit import Kit
+    from drengine.present.outages import TenantOutage
     from drengine.recover.planner.find_options import RecoverRequest
     from drengine.runs.history.recoveries import KnownRun
 
@@ -99,8 +101,8 @@ def _parse_vault(_ctx: click.Context, _param: click.Parameter, text: str) -> str
     "--vault",
     default="",
     callback=_parse_vault,
-    help="The name, URL or resource id of a Key Vault vault to repair. Without it, only the vaults"
-    " that SQL uses are checked.",
+    help="The name, URL or resource id of a Key Vault vault to repair. Without it, every vault"
+    " that a resource uses is checked.",
 )
 @click.option(
     "--files",
@@ -186,14 +188,13 @@ def recover_command(
       drengine recover --hsm contoso-hsm --files /mnt/vault
 
     Without a terminal, or with --out, --no-kit or -o json, it only writes a plan, unless you add
-    --start. Without a kit, --start needs --hsm. The exit codes are those of 'drengine run'. More:
-    'drengine explain recover'
+    --start. Without a kit, --start needs --hsm or --vault. The exit codes are those of
+    'drengine run', and 10 if an outage is left. More: 'drengine explain recover'
     """
     # These modules load Azure's libraries, which --help does not need.
     from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
     from drengine.recover.planner.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
-    from drengine.recover.planner.plan_request import with_runbook_file  # noqa: PLC0415
-    from drengine.recover.planner.vault_outages import OnlyVaultsAffected  # noqa: PLC0415
+    from drengine.recover.planner.other_outages import OtherOutage  # noqa: PLC0415
     from drengine.runs.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
 
     planner = _create_planner(**options)
@@ -204,6 +205,7 @@ def recover_command(
     request = RecoverRequest(hsm, way, files, RunClass(run_class), input_values, nearby=(Path(),))
     if vault and (hsm or what_if):
         raise click.UsageError("--vault can't be combined with --hsm or --what-if.")
+    named_vault = vault
     if not (vault or hsm or way or new or what_if):
         vault = _find_open_vault(home, request)
 
@@ -241,31 +243,84 @@ def recover_command(
         may_start = planner.has_start_flag or (
             is_dialogue and bool(opened or planner.is_without_kit)
         )
-        if vault:
-            return _recover_vault(planner, request, vault, is_new=new, may_start=may_start)
+        planner.outages = _create_report(planner, request, named_vault)
+        request = replace(request, watch=planner.outages.watch)
+        with planner.outages.reporting():
+            try:
+                if vault:
+                    return _recover_vault(planner, request, vault, is_new=new, may_start=may_start)
+                return _offer_hsm(planner, request, is_new=new, may_start=may_start, no_kit=no_kit)
+            except OtherOutage as other:
+                outage = other.outage
+            if outage.group or outage.store.is_vault:
+                return _recover_outage(planner, request, outage, is_new=new, may_start=may_start)
+            planner.outages.watch.turn_to(outage.store)
+            if planner.has_start_flag:  # a script of this estate must not start another's recovery
+                problem = f"the kit's HSM works, but {outage.problem}; nothing was changed"
+                raise GuardError(problem, hint=str(outage.recover_command()))
+            planner.outages.stop_news()
+    # That HSM may have a kit of its own.
+    context = click.get_current_context()
+    return int(context.invoke(recover_command, **{**context.params, "hsm": outage.store.name}))
 
-        # Another machine may have begun. An unsigned copy is never offered in place of a kit.
-        if planner.outputs.copy_to and not new:
-            from drengine.cli.recover.import_copy import offer_import  # noqa: PLC0415
 
-            folder, can_ask = planner.outputs.copy_to, planner.is_without_kit
-            offer_import(home, folder, named_hsm(request)[0].lower(), run_class, can_ask=can_ask)
+def _create_report(planner: TerminalPlanner, request: RecoverRequest, vault: str) -> OutageReport:
+    """Return what reads the whole tenant beside this command, and names its other outages."""
+    from drengine.cli.recover.outages import OutageReport  # noqa: PLC0415
+    from drengine.recover.planner.find_options import named_hsm  # noqa: PLC0415
+    from drengine.recover.planner.other_outages import create_watch  # noqa: PLC0415
 
-        request = with_runbook_file(request, planner.questions, Terminal(home))
-        request = replace(request, is_attended=planner.can_ask and not planner.has_start_flag)
-        operator = _create_operator(planner) if may_start else None
-        try:
-            if operator:
-                return _recover_hsm(operator, request, is_new=new)
-            _write_plan_only(planner, request, no_kit=no_kit)
-        except OnlyVaultsAffected as affected:
-            vaults = affected.vaults
-        else:
-            return 0
-        from drengine.cli.recover.vault import repair_first  # noqa: PLC0415
+    sign_in = planner.sign_in
+    auth = ["--auth", sign_in.kind] if planner.has_auth and sign_in.kind else []
+    run_class = [] if request.run_class is RunClass.INCIDENT else ["--class", request.run_class]
+    hsm = named_hsm(request)[0]
+    watch = create_watch(planner.home, sign_in, request.kit, hsm, vault, request.inputs)
+    return OutageReport(watch, auth, run_class)
 
-        operator = operator or _create_operator(planner)
-        return repair_first(operator, request, vaults, may_start=may_start)
+
+def _offer_hsm(
+    planner: TerminalPlanner,
+    request: RecoverRequest,
+    *,
+    is_new: bool,
+    may_start: bool,
+    no_kit: bool,
+) -> int:
+    """Carry out an HSM's recovery if it may start, and otherwise write its plan."""
+    from drengine.recover.planner.find_options import named_hsm  # noqa: PLC0415
+    from drengine.recover.planner.plan_request import with_runbook_file  # noqa: PLC0415
+
+    # Another machine may have begun. An unsigned copy is never offered in place of a kit.
+    if planner.outputs.copy_to and not is_new:
+        from drengine.cli.recover.import_copy import offer_import  # noqa: PLC0415
+
+        folder, hsm = planner.outputs.copy_to, named_hsm(request)[0].lower()
+        offer_import(planner.home, folder, hsm, request.run_class, can_ask=planner.is_without_kit)
+
+    request = with_runbook_file(request, planner.questions, Terminal(planner.home))
+    request = replace(request, is_attended=planner.can_ask and not planner.has_start_flag)
+    if may_start:
+        return _recover_hsm(_create_operator(planner), request, is_new=is_new)
+    _write_plan_only(planner, request, no_kit=no_kit)
+    return 0
+
+
+def _recover_outage(
+    planner: TerminalPlanner,
+    request: RecoverRequest,
+    outage: TenantOutage,
+    *,
+    is_new: bool,
+    may_start: bool,
+) -> int:
+    """Offer the repair of a vault, or the failover of a group, that the tenant's reading shows."""
+    if not outage.group:
+        name = outage.store.name
+        return _recover_vault(planner, request, name, is_new=is_new, may_start=may_start)
+    if request.watch:
+        request.watch.turn_to(outage.store, groups=[outage.name])
+    hint = "Check Azure Service Health. Then decide whether to wait or to fail over."
+    raise GuardError(f"{outage.problem}; nothing was changed", hint=hint)
 
 
 def _create_operator(planner: TerminalPlanner) -> TerminalOperator:

@@ -15,7 +15,9 @@ from drengine.cli.decisions.override import ask_for_outcomes
 from drengine.cli.progress import list_unseen_listeners
 from drengine.cli.recover import show
 from drengine.cli.recover.import_copy import offer_import
+from drengine.cli.recover.outages import StillDown
 from drengine.cli.recover.planner import TerminalPlanner
+from drengine.cli.recover.saved_result import list_written_off
 from drengine.cli.recover.show_end import show_end, show_result_so_far
 from drengine.cli.result_screen import format_init
 from drengine.cli.runs.arguments import note_run
@@ -45,9 +47,10 @@ from drengine.runs.drive.drive import DriveResult, drive
 from drengine.runs.drive.options import Outputs
 from drengine.runs.plans.make_plan import Planned
 from drengine.runs.status.missing_keys import ConsumerWithoutKey
-from drengine.runs.status.result import result_from_evidence
-from drengine.runs.status.view import read_run
+from drengine.runs.status.result import RunResult, result_from_evidence
+from drengine.runs.status.view import RunView, read_run
 
+_OUTAGE_LEFT = 10
 _NEW_HINT = "To compare the options regardless of that run, add --new."
 _MISSING_KEY_CHOICES = {
     "leave out": MissingKeyChoice.LEAVE_OUT,
@@ -255,6 +258,7 @@ class TerminalOperator(TerminalPlanner):
     def _terminal_for(self, run: RunId) -> Terminal:
         """Return the display for a run. If its gates are answered here, it also asks them."""
         asks_gates = self.asks_gates
+        present = self.outages.display_for_run() if self.outages else PresentState()
         if self.is_without_kit:
             with self.home.open() as store:
                 if store.exists(run):  # a run keeps the approvers with which it was started
@@ -266,12 +270,12 @@ class TerminalOperator(TerminalPlanner):
                 stays=True,
                 verbose=self.verbose,
                 is_brief=True,
-                present=PresentState(),
+                present=present,
             )
         from drengine.cli.recover.answers import AnsweringTerminal  # noqa: PLC0415 - only here
 
         return AnsweringTerminal(
-            self.home, verbose=self.verbose, is_brief=True, present=PresentState(), stop=self._stop
+            self.home, verbose=self.verbose, is_brief=True, present=present, stop=self._stop
         )
 
     @property
@@ -325,10 +329,27 @@ class TerminalOperator(TerminalPlanner):
 
     def show_run(self, result: DriveResult) -> int:
         """Print how a run that no other follows has stopped or ended, and return the exit code."""
-        code = exit_code(result, self._stop.exit_code)
+        down = self._read_still_down(result.evidence)
+        code = _count_outages(exit_code(result, self._stop.exit_code), result.view, down)
         with self.home.open(only_reads=True) as store:
-            show_result(store, result, code, self.output_format, verbose=self.verbose)
+            show_result(
+                *(store, result, code, self.output_format),
+                verbose=self.verbose,
+                still_down=down.lines,
+                first_commands=down.next_commands,
+            )
         return code
+
+    def _read_still_down(self, ended: RunResult | None) -> StillDown:
+        """Return the outages that are left after a run, which may have declared instances lost."""
+        if self.outages is None:
+            return StillDown()
+        watch = self.outages.watch
+        if ended and ended.judgement:
+            watch.focus = replace(watch.focus, written_off=list_written_off(ended.judgement.rows))
+        return self.outages.conclude(
+            has_ended=ended is not None, may_wait=not self._stop.is_requested
+        )
 
     def show_end(self, session: RecoverySession, *, has_failed: bool = False) -> int:
         """Print how the session's recovery ended, and return the exit code.
@@ -339,16 +360,15 @@ class TerminalOperator(TerminalPlanner):
         Parameters:
             has_failed: an error follows, which says what to do next.
         """
-        with self.home.open(only_reads=True) as store:
-            if result := session.stopped:
-                code = exit_code(result, self._stop.exit_code)
-                if self.is_text and session.runs:
+        if session.stopped:
+            if self.is_text and session.runs:
+                with self.home.open(only_reads=True) as store:
                     show_result_so_far(store, session.runs[0])
-                show_result(store, result, code, self.output_format, verbose=self.verbose)
-                return code
-            if not session.runs:
-                return 0
-            recovery = session.runs[0]
+            return self.show_run(session.stopped)
+        if not session.runs:
+            return 0
+        recovery = session.runs[0]
+        with self.home.open(only_reads=True) as store:
             view = read_run(store, RunId(recovery.run))
             if view.protection:  # it becomes "unknown" if a newer run can't be read
                 view.protection = view.protection.outdated_by(
@@ -356,12 +376,15 @@ class TerminalOperator(TerminalPlanner):
                 )
             ended = result_from_evidence(store, view)
         result = DriveResult(view, None, (), ended)
+        down = self._read_still_down(ended)
+        code = _count_outages(ended.code, view, down)
         report = write_final_report(self.home, session.request.kit, recovery, session.reporter)
         if self.is_text:
             show_end(
                 session,
                 view,
                 ended,
+                down,
                 report,
                 verbose=self.verbose,
                 has_failed=has_failed,
@@ -369,7 +392,13 @@ class TerminalOperator(TerminalPlanner):
             )
         else:
             bundles = {run: path and str(path) for run, path in session.bundles.items()}
-            document = result_json(result, ended.code) | {"evidence": bundles}
+            document = result_json(result, code) | {"evidence": bundles}
             document["report"] = str(report) if report else None
             output.emit("drengine/run-ended/v1", document)
-        return ended.code
+        return code
+
+
+def _count_outages(code: int, view: RunView, down: StillDown) -> int:
+    """Return the exit code of a run, which isn't 0 while an outage is left."""
+    is_tabletop = view.root.run_class is RunClass.TABLETOP  # it is meant to change nothing
+    return _OUTAGE_LEFT if down.outages and code == 0 and not is_tabletop else code

@@ -22,6 +22,7 @@ from drengine.cli.recover.describe_options import (
     list_signature_cautions,
 )
 from drengine.cli.recover.options_screen import render_options
+from drengine.cli.recover.outages import OutageReport
 from drengine.cli.recover.questions import TerminalQuestions
 from drengine.cli.runs.arguments import run_to_act_on
 from drengine.cli.runs.write_plan import (
@@ -51,7 +52,6 @@ from drengine.recover.planner.options import CATCH_UP, RecoveryOption
 from drengine.recover.planner.plan_request import Recovery
 from drengine.recover.planner.reader import AzureReader, EarlierReads
 from drengine.recover.planner.resolve_inputs import InputResolver
-from drengine.recover.planner.vault_outages import describe_other_incidents, has_key_in_vault
 from drengine.runbook.types.plan import Plan
 from drengine.runs.drive.options import KitAccess, Outputs, Start
 from drengine.runs.history.recoveries import KnownRun
@@ -79,6 +79,7 @@ class TerminalPlanner:
         kit: the open kit, if there is one.
         is_without_kit: the person leads a recovery for a team that has no kit.
         last_request: that of the last recovery option that was planned, with the typed answers.
+        outages: names the tenant's other outages.
     """
 
     home: Home
@@ -95,6 +96,7 @@ class TerminalPlanner:
     kit: Kit | None = None
     is_without_kit: bool = False
     last_request: RecoverRequest | None = None
+    outages: OutageReport | None = None
 
     @property
     def questions(self) -> TerminalQuestions:
@@ -174,7 +176,6 @@ class TerminalPlanner:
             write_plan(
                 self.home, recovery.request, self.sign_in, self.out, self.output_format, proposal
             )
-            self._name_affected_vaults(situation)
 
         # The text is printed in full, because scripts may read it.
         self._resolve(resolver, write, in_full=True)
@@ -248,16 +249,7 @@ class TerminalPlanner:
         if self.is_text:
             is_proposed = not (resolver.request.way or situation.proposal.names_target)
             self._show_plan(situation, recovery, planned, is_proposed=is_proposed)
-        self._name_affected_vaults(situation)
         return situation, recovery, planned
-
-    def _name_affected_vaults(self, situation: RecoverySituation) -> None:
-        """Name the vaults that are affected, too. The HSM's screen hasn't waited for them."""
-        if not has_key_in_vault(situation.azure) or not output.mark_if_new("affected vaults"):
-            return
-        reader = AzureReader(self.home, self.sign_in, Terminal(self.home))
-        for line in describe_other_incidents(reader, situation.run_class):
-            reader.reporter.warning(f"⚠ {line}")
 
     def _show_plan(
         self,

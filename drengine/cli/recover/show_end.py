@@ -8,6 +8,8 @@ from pathlib import Path
 
 from drengine.cli import output
 from drengine.cli.layout import LabelRow, current_layout
+from drengine.cli.recover.outages import StillDown
+from drengine.cli.recover.saved_result import list_unconfirmed, with_present
 from drengine.cli.recover.show import continue_command
 from drengine.cli.result_screen import render_result
 from drengine.cli.terminal import command_arguments
@@ -36,6 +38,7 @@ def show_end(
     session: RecoverySession,
     view: RunView,
     ended: RunResult,
+    down: StillDown,
     report: Path | None = None,
     *,
     verbose: bool,
@@ -52,9 +55,18 @@ def show_end(
     protection = view.protection
     overview = build_overview(view, ended)
     output.say()
-    if verbose or overview is None:
+    if not down.is_after_run:
+        output.say(f"Saved result of {minute(ended.counted_ms or view.root.created_ms)}:")
+    is_outdated = False
+    if overview and ended.judgement:
+        rows = ended.judgement.rows
+        unconfirmed = set() if down.is_after_run else list_unconfirmed(rows, down.tenant)
+        saved, overview = overview, with_present(overview, rows, down.outages, unconfirmed)
+        is_outdated = overview is not saved
+    if (verbose and not is_outdated) or overview is None:
         output.say_wrapped([*ended.verdict_lines(), *open_task_lines(view), ""])
     if overview is None or protection is None:
+        output.say_wrapped([*down.lines, *(f"Next: {line}" for line in down.next_commands)])
         return
     steps = [] if has_failed else _list_next_steps(session, protection, overview.jobs)
     if session.way_home and not has_failed:
@@ -65,6 +77,10 @@ def show_end(
         # Daily backups matter more than an acceptance, but less than what is still broken.
         is_urgent = all(missing.is_whole_comparison for missing in protection.missing)
         steps.insert(0 if is_urgent else len(steps), init_command)
+    if not has_failed:
+        steps[:0] = down.next_commands
+    if down.outages and not (steps or has_failed):
+        steps.append("drengine scan   # shows the cause")
     more: list[LabelRow] = [
         ("Note", list(_describe_later_events(session, ended))),
         ("Stage", _describe_stage(session, protection)),
@@ -74,6 +90,7 @@ def show_end(
     ]
     banner = output.banner(str(view.root.run_class), lab=view.lab)
     output.say_lines(render_result(overview, banner, more, layout))
+    output.say_wrapped(down.lines)
     if steps:
         output.say(f"Next: {steps[0]}")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -23,19 +22,21 @@ from drengine.common.errors import GuardError
 from drengine.common.ids import RunId
 from drengine.common.json_values import texts
 from drengine.common.read_once import RESPONSES
-from drengine.common.text import format_names, one_line
+from drengine.common.text import format_names
 from drengine.common.times import minutes
 from drengine.engine.state.run import RunStatus
 from drengine.estate.access.chain import Link, Repairer
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.vault_doubts import advise_on_doubts
+from drengine.present.outages import StoreName
 from drengine.recover.incident.open_repairs import find_open_repairs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
 from drengine.recover.incident.wrap_up import seal_and_verify, update_kit, write_vault_record
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.recover.planner.needed_people import describe_approvers
+from drengine.recover.planner.other_outages import turn_to_other_outage
 from drengine.recover.planner.reader import AzureReader
-from drengine.recover.planner.vault_outages import VaultState, read_vaults
+from drengine.recover.planner.vault_outages import VaultState, read_vault_state
 from drengine.runbook.types.plan import Plan
 from drengine.runs.drive.create import skip_unsigned_warning
 from drengine.runs.plans.make_plan import Planned, make_plan
@@ -47,35 +48,33 @@ def recover_vault(
     operator: TerminalOperator, request: RecoverRequest, name: str, *, is_new: bool, may_start: bool
 ) -> int:
     """Continue the open repair of a vault, or else offer one; return the exit code."""
-    run = find_open_repairs(operator.home, request.run_class).get(name) if may_start else None
+    home, reporter = operator.home, Terminal(operator.home)
+    if request.watch:
+        request.watch.turn_to(StoreName(name, is_vault=True))
+    run = find_open_repairs(home, request.run_class).get(name) if may_start else None
     if run:
-        if not cancel_if_unwanted(operator.home, operator, run, is_new=is_new):
-            Terminal(operator.home).notice(f"Continuing run {run}, which repairs {name}.")
+        if not cancel_if_unwanted(home, operator, reporter, request, run, is_new=is_new):
+            reporter.notice(f"Continuing run {run}, which repairs {name}.")
             return _drive(operator, run)
-        if run in find_open_repairs(operator.home, request.run_class).values():
+        if run in find_open_repairs(home, request.run_class).values():
             operator.drive(run)  # only ends it
-    reader = AzureReader(operator.home, operator.sign_in, Terminal(operator.home))
-    vaults = read_vaults(reader, request.run_class, name)
-    return repair_first(operator, request, vaults, may_start=may_start)
+    vault = read_vault_state(AzureReader(home, operator.sign_in, reporter), request.run_class, name)
+    return _offer_repair(operator, request, vault, may_start=may_start)
 
 
-def repair_first(
-    operator: TerminalOperator,
-    request: RecoverRequest,
-    vaults: Sequence[VaultState],
-    *,
-    may_start: bool,
+def _offer_repair(
+    operator: TerminalOperator, request: RecoverRequest, vault: VaultState, *, may_start: bool
 ) -> int:
-    """Show the first vault that a run can help, name the others, and offer its repair.
+    """Show a vault's outage, and offer its repair.
 
     Raises:
+        OtherOutage: no run can help, but a failover group on the vault has no primary.
         GuardError: no run can help.
     """
-    vault, *others = sorted(vaults, key=lambda state: state.is_silent)
     reporter = Terminal(operator.home)
-    for other in others:
-        reporter.warning(one_line(f"⚠ {other.describe()}"))
     refusal = _find_refusal(vault)
+    if refusal and not vault.is_affected:
+        turn_to_other_outage(request.watch, is_plain=False)
     if operator.is_text:
         _show_loss(vault, request)
     if operator.is_text and (refusal or not may_start) and vault.diagnosis.chains:

@@ -9,7 +9,7 @@ import asyncio
 import re
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -217,8 +217,14 @@ def show_result(
     output_format: str,
     *,
     verbose: bool = False,
+    still_down: Sequence[str] = (),
+    first_commands: Sequence[str] = (),
 ) -> None:
-    """Print the run's status or verdict, what is left to do, and the next commands."""
+    """Print the run's status or verdict, what is left to do, and the next commands.
+
+    Parameters:
+        still_down, first_commands: the outages that are left in the tenant, and their recoveries.
+    """
     view = result.view
     state = view.root
     if output_format == "json":
@@ -240,7 +246,8 @@ def show_result(
         _show_in_full(store, view, result, code, banner)
     typed = [word for word in command_arguments() if word != "--new"]
     started_by = ["drengine", *typed] if typed[:1] == ["recover"] else []
-    for position, text in enumerate(operator_commands(view, started_by)):
+    output.say_wrapped(still_down)
+    for position, text in enumerate([*first_commands, *operator_commands(view, started_by)]):
         label = "     " if started_by and position else "Next:"  # `recover` ends with one list
         output.say(f"{label} {keep_recording(str(text), recording_folder())}")
 

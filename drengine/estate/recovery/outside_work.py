@@ -91,6 +91,7 @@ class PresentState:
         consumer_count: how many instances and servers there are to read.
         databases: by the id of the instance or server.
         custodians: whose shares for the current ceremony have reached the kit.
+        other_outages: a line for each outage that the run doesn't end. `recover` sets this.
     """
 
     is_waiting: bool = False
@@ -100,3 +101,4 @@ class PresentState:
     databases: Mapping[str, DatabasesRead] = field(default_factory=dict)
     custodians: tuple[str, ...] = ()
     shares_required: int = 0
+    other_outages: tuple[str, ...] = ()

@@ -24,7 +24,6 @@ from drengine.estate.access.reading import AccessReading, key_name
 from drengine.estate.access.vault_requests import copy_key_command
 from drengine.estate.api_versions import KEY_VAULT
 from drengine.estate.azure_resources import InstanceKey
-from drengine.estate.consumers.database_status import is_inaccessible, list_lacking_key
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.known_dates import (
@@ -34,12 +33,12 @@ from drengine.estate.known_dates import (
     KnownDate,
     date_warnings,
 )
+from drengine.present.outages import OutageKind, TenantOutage, list_outages
 from drengine.present.reading import (
     KeyUser,
     StoreReading,
     TenantReading,
     VaultPair,
-    store_of,
 )
 
 _MOST_DATABASES: Final = 500
@@ -83,7 +82,8 @@ def list_findings(tenant: TenantReading) -> Iterator[ScanFinding]:
         yield from _expiry_findings(store)
         yield from _safeguard_findings(store)
         yield from _load_findings(store, tenant.users)
-    yield from _inaccessible_findings(tenant)
+    for outage in list_outages(tenant):
+        yield from _outage_findings(tenant, outage)
     yield from _group_findings(tenant)
     for pair in tenant.pairs:
         yield from _pair_findings(pair)
@@ -200,25 +200,34 @@ def _load_findings(store: StoreReading, users: Sequence[KeyUser]) -> Iterator[Sc
         )
 
 
-def _inaccessible_findings(tenant: TenantReading) -> Iterator[ScanFinding]:
-    """Yield the databases without their key for which no broken link was found."""
+def _outage_findings(tenant: TenantReading, outage: TenantOutage) -> Iterator[ScanFinding]:
+    """Yield the part of an outage that no broken link explains."""
     chains = (chain for store in tenant.stores for chain in store.diagnosis.chains)
     explained = {chain.consumer.id for chain in chains if chain.is_broken}
-    for user in tenant.users:
-        consumer = user.consumer
-        lacking = list_lacking_key(row for row in user.databases if is_inaccessible(row.status))
-        if lacking and consumer.id not in explained:
-            count = format_count(len(lacking), "database is", "databases are")
-            store = store_of(lacking[0].reason_key or consumer.key_uri, tenant.where)
-            is_hsm = store is not None and store.suffix == tenant.where.hsm_suffix
-            option = ["--hsm" if is_hsm else "--vault", store.name] if store else []
+    unexplained = [consumer for consumer in outage.consumers if consumer.id not in explained]
+    recover = str(outage.recover_command())
+    if outage.kind is OutageKind.NO_PRIMARY:
+        advice = "Check Azure Service Health. Then decide whether to wait or to fail over."
+        yield ScanFinding(identify_outage(outage), Level.BROKEN, outage.problem, advice, recover)
+    elif outage.kind is OutageKind.SILENT_STORE and unexplained:
+        advice = "Check Azure Service Health. Don't restart or fail over: that discards the key."
+        yield ScanFinding(identify_outage(outage), Level.BROKEN, outage.problem, advice, recover)
+    else:
+        for consumer in unexplained:
+            count = outage.inaccessible[consumer.id]
+            what = format_count(count, "database is", "databases are") if count else "it is"
             yield ScanFinding(
                 f"inaccessible:{consumer.name}".lower(),
                 Level.BROKEN,
-                f"{consumer.name}: {count} inaccessible, and the scan found no broken link",
+                f"{consumer.name}: {what} inaccessible, and the scan found no broken link",
                 "Find the cause, and revalidate the key. Don't restart or fail over the instance.",
-                command("drengine recover {}", option).rstrip(),
+                recover,
             )
+
+
+def identify_outage(outage: TenantOutage) -> str:
+    """Return the id of the finding for a silent store, or for a group without a primary."""
+    return f"{outage.kind}:{outage.name}".lower()
 
 
 def _group_findings(tenant: TenantReading) -> Iterator[ScanFinding]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from drengine.common.shell import next_command
@@ -14,12 +14,24 @@ from drengine.estate.access.reading import key_name
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.estate.recovery.rows import abbreviate
 from drengine.estate.stopped_consumers import is_stopped
+from drengine.present.outages import OutageKind, TenantOutage, list_outages, list_unread, name_of
 from drengine.present.reading import StoreReading, TenantReading
 from drengine.present.requests import RequestKind
-from drengine.protect.scan.findings import Level, ScanFinding, identify_cause, list_findings
+from drengine.protect.scan.findings import (
+    Level,
+    ScanFinding,
+    identify_cause,
+    identify_outage,
+    list_findings,
+)
 from drengine.protect.scan.unchecked import is_limit, list_unchecked
 
 _HURRY: Final = "Don't restart or fail over what is broken. Auto-heal ends after 30 minutes."
+_WHY: Final = {
+    OutageKind.NO_KEY: "repairs it after an approval",
+    OutageKind.NO_PRIMARY: "offers the failover",
+    OutageKind.SILENT_STORE: "shows what you can do",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +71,7 @@ class ScanResult:
         dependencies: those that lack their key first.
         findings: by level. With any, the exit code is 10.
         notes: remarks that don't affect the exit code.
+        outages: except what `--ignore` has accepted.
     """
 
     tenant: TenantReading
@@ -67,6 +80,7 @@ class ScanResult:
     ignored: tuple[ScanFinding, ...]
     notes: tuple[str, ...]
     requests: tuple[RequestKind, ...]
+    outages: tuple[TenantOutage, ...] = ()
 
     @property
     def headline(self) -> str:
@@ -115,30 +129,25 @@ class ScanResult:
 
     @property
     def next_commands(self) -> list[str]:
-        """The recoveries of the broken stores; if there are none, the protection of each HSM."""
-        broken = {row.store.in_use.host: row.store for row in self.dependencies if row.is_outage}
+        """The recovery of each outage; if there are none, the protection of each HSM."""
         lines = [
-            next_command(
-                "drengine recover {}", self._list_options(store), why="repairs it after an approval"
-            )
-            for store in broken.values()
+            replace(outage.recover_command(self._exclude_accepted(outage)), why=_WHY[outage.kind])
+            for outage in self.outages
         ]
         hsms = [store for store in self.tenant.stores if store.in_use.hsm]
         lines = lines or [
             next_command("drengine init --hsm {}", store.name, why="backs it up daily")
             for store in hsms
         ]
-        return list(map(str, lines))
+        return list(dict.fromkeys(map(str, lines)))
 
-    def _list_options(self, store: StoreReading) -> list[str]:
-        """Return the options of a store's recovery. A vault's leaves accepted consumers out."""
-        if not store.in_use.vault:
-            return ["--hsm", store.name]  # its kit has the acceptances
-        options = ["--vault", store.name]
-        own = (row for row in self.dependencies if row.store is store)
-        if accepted := [row.chain.consumer.name for row in own if row.is_accepted]:
-            options += ["--input", f"{EXCLUDE}={','.join(accepted)}"]
-        return options
+    def _exclude_accepted(self, outage: TenantOutage) -> list[str]:
+        """Return the option that leaves out accepted consumers. An HSM's kit has its own list."""
+        own = (row for row in self.dependencies if name_of(row.store) == outage.store)
+        accepted = [row.chain.consumer.name for row in own if row.is_accepted]
+        if accepted and outage.store.is_vault and not outage.group:
+            return ["--input", f"{EXCLUDE}={','.join(accepted)}"]
+        return []
 
     def of_level(self, level: Level) -> list[ScanFinding]:
         """Return the findings of one level."""
@@ -157,6 +166,11 @@ class ScanResult:
             "notes": list(self.notes),
             "requests": [asdict(kind) for kind in self.requests],
             "next": self.next_commands,
+            "present": {
+                "read_ms": self.tenant.read_ms,
+                "outages": [row.to_json(self._exclude_accepted(row)) for row in self.outages],
+                "unread": list_unread(self.tenant),
+            },
         }
 
     def _store_json(self, store: StoreReading) -> dict[str, Any]:
@@ -199,6 +213,8 @@ def judge_tenant(
     dependencies.sort(key=lambda row: not row.chain.lacks_key)
     notes = _list_notes(tenant, dependencies)
     notes += [f"--ignore {unused} matches nothing." for unused in sorted({*ignored} - {*by_id})]
+    accepted = {row.chain.consumer.id.lower() for row in dependencies if row.is_accepted}
+    outages = list_outages(tenant, accepted)
     return ScanResult(
         tenant,
         tuple(dependencies),
@@ -206,6 +222,7 @@ def judge_tenant(
         tuple(finding for finding in findings if finding.id in ignored),
         tuple(notes),
         tuple(requests),
+        tuple(outage for outage in outages if identify_outage(outage) not in ignored),
     )
 
 

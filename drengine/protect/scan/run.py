@@ -1,26 +1,18 @@
-"""Scan a tenant. It needs no kit or state, and the transport refuses every change."""
+"""Scan a tenant: read it, and judge it."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
-from typing import Final, cast
 
-from drengine.azure.cloud import AzureCloud
-from drengine.azure.ports import Cloud
-from drengine.azure.rate_limits import pace
-from drengine.azure.request_log import Flight
-from drengine.common.errors import AzureError
 from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
-from drengine.host.record_answers import current_listener
 from drengine.host.sign_in import SignIn
-from drengine.present.read import Progress, ScanScope, TenantReader
-from drengine.present.requests import RequestAccount, Tolerant
+from drengine.present.read import Progress, ScanScope
+from drengine.present.reading import TenantReading
+from drengine.present.requests import RequestAccount
+from drengine.present.session import read_tenant
 from drengine.protect.scan.result import ScanResult, judge_tenant
-
-_QUERY: Final = "/providers/Microsoft.ResourceGraph/resources"
-_VALIDATION: Final = "/validateAzureKeyVaultEncryptionKey"
 
 
 def scan_tenant(
@@ -36,41 +28,11 @@ def scan_tenant(
         NotAuthorized: the credential is not signed in.
         LabMismatch: the session would mix a lab with Azure.
     """
-    return asyncio.run(_scan(home, sign_in, scope, ignored, progress))
+    account = RequestAccount()
 
+    async def read() -> TenantReading:
+        session = await open_azure_session(home, sign_in)
+        return await read_tenant(home, session, scope, account, progress)
 
-async def _scan(
-    home: Home, sign_in: SignIn, scope: ScanScope, ignored: Collection[str], progress: Progress
-) -> ScanResult:
-    if home.lab is not None:
-        pace().follow(home.clock())
-    session = await open_azure_session(home, sign_in)
-    session.transport.allow_only_reads(
-        posts=(_QUERY, _VALIDATION) if scope.validates else (_QUERY,)
-    )
-    account, record = RequestAccount(), current_listener()
-    subscriptions = set(scope.subscriptions)
-
-    def note_response(flight: Flight, seconds: float) -> None:
-        searched = len(account.subscriptions)
-        account.add(flight)
-        if len(account.subscriptions) > searched:
-            progress("Searching subscriptions", searched + 1, len(subscriptions))
-        if record is not None:
-            record(flight, seconds)
-
-    session.transport.report_answers(note_response)
-    async with AzureCloud(session) as azure:
-        where = await azure.identity.whoami()
-        cloud = cast("Cloud", Tolerant(azure, account))
-        reader = TenantReader(cloud, where, scope, home.clock().now_ms(), progress)
-        if not subscriptions:
-            subscriptions.add(where.subscription.lower())
-            try:
-                subscriptions.update(map(str.lower, await cloud.consumers.subscriptions()))
-            except AzureError as error:
-                reader.errors["/subscriptions"] = error
-        tenant = await reader.read(sorted(subscriptions))
-    for path, failure in tenant.errors.items():
-        account.note_failure("", path, failure)
+    tenant = asyncio.run(read())
     return judge_tenant(tenant, account.list_kinds(), ignored)

@@ -11,6 +11,7 @@ from drengine.common.errors import DrError
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.estate.access.chain import Link, Repairer
+from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.azure_resources import Consumer, HsmResource
 from drengine.estate.consumers.key_state import HasKey
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
@@ -19,6 +20,7 @@ from drengine.estate.consumers.outage import InaccessibleDatabase, awaits_reseed
 from drengine.estate.recovery.follow_up import protect_command
 from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
 from drengine.host.home import Home
+from drengine.recover.incident.changed_inputs import refuse_new_exclusion
 from drengine.recover.incident.later_cause import continue_outage
 from drengine.recover.incident.next_action import Health, hsm_to_read, instances_to_switch
 from drengine.recover.incident.session import RecoverySession
@@ -60,12 +62,24 @@ def read_health(session: RecoverySession, recovery: KnownRun) -> Health:
         continue_outage(session, recovery, {name.lower() for name in down})
         return Health.NEW_OUTAGE
     is_silent = isinstance(hsm.listed, RecordedHsm)  # its errors would only repeat this one fact
-    unchecked = [f"the primary region of {name} doesn't respond"] if is_silent else azure.unchecked
+    # The reading of the tenant names the scopes that weren't read.
+    unchecked = [text for text in azure.unchecked if text not in azure.unread]
+    if is_silent:
+        unchecked = [f"the primary region of {name} doesn't respond"]
     if unchecked:
         session.reporter.warning(f"⚠ A new outage can't be ruled out: {format_names(unchecked)}")
     if recovery.is_over:
         _warn_of_other_target(session, recovery, hsm.listed)
+        _check_inputs(session, recovery)
     return Health.SERVES
+
+
+def _check_inputs(session: RecoverySession, recovery: KnownRun) -> None:
+    """Refuse a new exclusion after a finished recovery, because its follow-up may restore roles."""
+    if recovery.is_here and EXCLUDE in session.request.inputs:
+        with session.home.open(only_reads=True) as store:
+            plan = read_run(store, recovery.run).plan
+        refuse_new_exclusion([plan] if plan else [], session.request.inputs)
 
 
 def _warn_of_other_target(

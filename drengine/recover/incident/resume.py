@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from drengine.common.errors import GuardError, Locked
 from drengine.common.ids import RunId
 from drengine.common.shell import command
@@ -9,11 +11,16 @@ from drengine.common.text import format_names
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import REJECTED, RunStatus, StepStatus
 from drengine.estate.consumers.missing_keys import find_missing_key
-from drengine.recover.incident.changed_inputs import describe_changed_input
+from drengine.recover.incident.changed_inputs import (
+    confirm_new_exclusion,
+    describe_changed_input,
+    warn_of_dropped_inputs,
+)
 from drengine.recover.incident.follow_up import ids_not_left_out, plan_follow_up
 from drengine.recover.incident.next_action import NextAction
 from drengine.recover.incident.one_run import cancel_and_warn, drive_run, finish_abandoned_run
 from drengine.recover.incident.session import RecoverySession
+from drengine.runbook.types.plan import Plan
 from drengine.runs.decisions.override import skip
 from drengine.runs.decisions.submit import ActingPerson
 from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
@@ -44,7 +51,8 @@ def resume_run(session: RecoverySession, known: KnownRun) -> bool:
         is_ending = any(signal.kind == "cancel" and signal.run == run for signal in view.inbox)
         if view.only_cleans_up:
             is_ending = True  # a cancel would only ask for the same clean-up
-        reason = "" if is_ending else _ask_to_abandon(session, known, view)
+        plans = _read_plans(store, session, view)
+        reason = "" if is_ending else _ask_to_abandon(session, known, view, plans)
         if reason:
             cancel_and_warn(session, store, run, reason)
             view = read_run(store, run)
@@ -57,7 +65,18 @@ def resume_run(session: RecoverySession, known: KnownRun) -> bool:
     if is_ending or view.rolls_back:
         return finish_abandoned_run(session, view)
     session.reporter.notice(f"Continuing run {run} ({known.runbook}) with its original inputs.")
+    if not session.driven_runs:
+        warn_of_dropped_inputs(session.reporter, plans, session.request.inputs)
     return drive_run(session, run)
+
+
+def _read_plans(store: JournalStore, session: RecoverySession, view: RunView) -> list[Plan]:
+    """Return the plans that may have used this command's inputs: the run's and its recovery's."""
+    recovery = session.runs[0].run
+    views = [view]
+    if session.request.inputs and recovery != view.root_run:
+        views.append(read_run(store, recovery))
+    return [other.plan for other in views if other.plan]
 
 
 def _has_only_failed_checks(view: RunView) -> bool:
@@ -80,13 +99,17 @@ def _offer_to_skip_checks(session: RecoverySession, store: JournalStore, view: R
             skip(session.home, store, run, check, person, "the operator continued without it")
 
 
-def _ask_to_abandon(session: RecoverySession, known: KnownRun, view: RunView) -> str:
+def _ask_to_abandon(
+    session: RecoverySession, known: KnownRun, view: RunView, plans: Sequence[Plan]
+) -> str:
     """Return why the operator wants to cancel an open run; empty to continue it.
 
     Raises:
         GuardError: the operator wants neither, or can't be asked.
     """
     run = view.root_run
+    if reason := confirm_new_exclusion(session.operator, plans, session.request.inputs):
+        return reason
     if step := _find_rolled_back_step(view):
         reason = f"can't continue, because its step {step} was rolled back"
         question = f"Run {run} {reason}. To start again, it must end. Cancel it?"

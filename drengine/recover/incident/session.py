@@ -17,6 +17,7 @@ from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
 from drengine.kit.journals import kit_runs, newest_head
+from drengine.present.outages import StoreName
 from drengine.recover.incident.known_runs import known_runs
 from drengine.recover.incident.next_action import Health, current_runs, newest_attempt
 from drengine.recover.incident.operator import Operator
@@ -100,6 +101,9 @@ class RecoverySession:
         """Read all runs again, and set `runs` to the HSM's newest recovery and its later runs."""
         self.all_runs = known_runs(self.home, self.request.kit, self.request.run_class)
         self.runs = current_runs(self.all_runs, self.hsm)
+        if self.request.watch:
+            hsms = {self.hsm, *(name for run in self.runs for name in (run.source, run.target))}
+            self.request.watch.turn_to(*map(StoreName, hsms))
 
     def turn_to(self, hsm: str) -> None:
         """Make an HSM the one to recover, whichever the user has named."""

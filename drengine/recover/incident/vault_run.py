@@ -11,6 +11,8 @@ from drengine.common.times import DAY_MS, utc_text
 from drengine.engine.state.notes import BY_RECOVER, FoundLoss
 from drengine.engine.state.run import REJECTED
 from drengine.host.home import Home
+from drengine.host.reporter import Reporter
+from drengine.recover.incident.changed_inputs import confirm_new_exclusion, warn_of_dropped_inputs
 from drengine.recover.incident.open_repairs import VAULT_INPUT
 from drengine.recover.incident.operator import Operator
 from drengine.recover.planner.find_options import RecoverRequest
@@ -20,7 +22,7 @@ from drengine.runs.decisions.control import cancel_run
 from drengine.runs.decisions.submit import ActingPerson
 from drengine.runs.plans.from_kit import kit_additions
 from drengine.runs.plans.make_plan import PlanRequest, load_runbook
-from drengine.runs.status.view import read_run
+from drengine.runs.status.view import RunView, read_run
 
 
 def request_repair(request: RecoverRequest, vault: VaultState) -> PlanRequest:
@@ -45,7 +47,15 @@ def request_repair(request: RecoverRequest, vault: VaultState) -> PlanRequest:
     return replace(planned, kit=kit_additions(request.kit, runbook, inputs))
 
 
-def cancel_if_unwanted(home: Home, operator: Operator, run: RunId, *, is_new: bool) -> bool:
+def cancel_if_unwanted(
+    home: Home,
+    operator: Operator,
+    reporter: Reporter,
+    request: RecoverRequest,
+    run: RunId,
+    *,
+    is_new: bool,
+) -> bool:
     """Ask about an open run if there is a reason to doubt it; return whether it was cancelled.
 
     Raises:
@@ -57,18 +67,35 @@ def cancel_if_unwanted(home: Home, operator: Operator, run: RunId, *, is_new: bo
         if owner := view.owner or ("a fleet" if view.has_workers else ""):
             hint = command("drengine watch {}", run)
             raise Locked(f"run {run} is already being driven by {owner}", hint=hint)
-        stuck = [step for step in view.steps if step.status.is_stuck]
-        is_rejected = any((step.error or {}).get("code") == REJECTED for step in stuck)
-        is_old = home.clock().now_ms() - view.root.created_ms > DAY_MS
-        doubts = {
-            "is still open": is_new,
-            "was rejected": is_rejected,
-            "began more than a day ago, and may be about an earlier loss": is_old,
-            "has stopped at a step": bool(stuck),
-        }
-        doubt = next((text for text, applies in doubts.items() if applies), "")
-        may_retry = not (is_new or is_rejected or is_old)
-        if not doubt or operator.keeps_run(run, doubt, may_retry=may_retry):
+        if any(signal.kind == "cancel" and signal.run == run for signal in view.inbox):
+            return True  # it only has to end
+        plans = [view.plan] if view.plan else []
+        reason = confirm_new_exclusion(operator, plans, request.inputs)
+        reason = reason or _ask_to_cancel(home, operator, request, view, is_new=is_new)
+        if not reason:
+            warn_of_dropped_inputs(reporter, plans, request.inputs)
             return False
-        cancel_run(home, store, run, ActingPerson(home.user), f"cancelled in recover: it {doubt}")
+        cancel_run(home, store, run, ActingPerson(home.user), f"cancelled in recover: it {reason}")
     return True
+
+
+def _ask_to_cancel(
+    home: Home, operator: Operator, request: RecoverRequest, view: RunView, *, is_new: bool
+) -> str:
+    """Return the doubt for which the operator cancels a run; empty to continue it."""
+    stuck = [step for step in view.steps if step.status.is_stuck]
+    is_rejected = any((step.error or {}).get("code") == REJECTED for step in stuck)
+    is_old = home.clock().now_ms() - view.root.created_ms > DAY_MS
+    planned = view.runbook(view.root)
+    is_other = bool(request.way and planned and load_runbook(request.way)[0].name != planned.name)
+    doubts = {
+        "is still open": is_new,
+        f"doesn't use {request.way}": is_other,
+        "was rejected": is_rejected,
+        "began more than a day ago, and may be about an earlier loss": is_old,
+        "has stopped at a step": bool(stuck),
+    }
+    doubt = next((text for text, applies in doubts.items() if applies), "")
+    may_retry = not (is_new or is_other or is_rejected or is_old)
+    is_kept = not doubt or operator.keeps_run(view.root_run, doubt, may_retry=may_retry)
+    return "" if is_kept else doubt

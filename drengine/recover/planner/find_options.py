@@ -37,6 +37,8 @@ from drengine.kit.measured_durations import read_ceremony, read_durations
 from drengine.kit.retirements import list_compromised
 from drengine.kit.revocations import read_revocations
 from drengine.kit.runbooks import Runbooks
+from drengine.present.outages import OutageKind, StoreName
+from drengine.present.watch import TenantWatch
 from drengine.recover.planner.candidates import CandidateSearch, may_need_rebuild, with_candidates
 from drengine.recover.planner.cases import Case, Offer, Present, decide_offer
 from drengine.recover.planner.compare_options import (
@@ -83,6 +85,7 @@ from drengine.recover.planner.options import (
     lost_hsm_candidates,
     with_old_name,
 )
+from drengine.recover.planner.other_outages import OtherOutage, turn_to_other_outage
 from drengine.recover.planner.questions import (
     YOUR_ANSWER,
     Questions,
@@ -121,11 +124,6 @@ from drengine.recover.planner.time_of_loss import (
     with_proof_of_health,
 )
 from drengine.recover.planner.unknown_hsms import UnknownHsm
-from drengine.recover.planner.vault_outages import (
-    OTHER_VAULTS,
-    OnlyVaultsAffected,
-    find_affected_vaults,
-)
 from drengine.runbook.types.known_inputs import KNOWN_INPUTS, as_names
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import KnownRun
@@ -167,6 +165,7 @@ class RecoverRequest:
         replaces_run: the open run that is cancelled if this plan is started.
         full_regions: the regions that had no capacity for the new HSM, in that order.
         continues_run: the finished run that has left these consumers without their key.
+        watch: the reading of the whole tenant, which `recover` takes beside its own reads.
     """
 
     hsm: str = ""
@@ -189,6 +188,7 @@ class RecoverRequest:
     replaces_run: str = ""
     full_regions: Sequence[str] = ()
     continues_run: str = ""
+    watch: TenantWatch | None = None
 
     @property
     def answers_as_flags(self) -> list[str]:
@@ -294,6 +294,8 @@ def find_options(
 
     # Step 1: assess what is lost. First, which HSM is it, and what is recorded about it?
     name, resource_id = identify_hsm(reader, request, questions)
+    if request.watch and StoreName(name.lower()) not in request.watch.focus.stores:
+        request.watch.turn_to(StoreName(name.lower()))
     kit = kit_for_hsm(request.kit, name)
     if not kit:
         runbooks = replace(runbooks, kit=None)
@@ -371,7 +373,7 @@ def find_options(
     )
     present, offer = _test_access(reader, present, now_ms)
     if offer.case is Case.NO_KNOWN_OUTAGE and not sign_in.view:
-        offer = _with_affected_vaults(reader, request, present.azure, offer)
+        turn_to_other_outage(request.watch, is_plain=not (request.hsm or request.way))
     azure, proposal.lost = present.azure, present.lost
     loss = replace(loss, azure=azure)
     if offer.no_restart:  # before anything can end the command, or wait for an answer
@@ -501,18 +503,15 @@ def identify_hsm(
     if name:
         return name, resource_id
     azure = reader.search()
-    reasons_by_hsm = lost_hsm_candidates(azure)
+    reasons_by_hsm: dict[str, str] = {}
+    if request.watch and not azure.is_instance_down:  # a known incident doesn't wait
+        azure, reasons_by_hsm = _with_tenant(azure, request.watch)
+    reasons_by_hsm = lost_hsm_candidates(azure) | reasons_by_hsm
     for rebuilt, reason in list_unfinished_rebuilds(reader.home, azure).items():
         reasons_by_hsm.setdefault(rebuilt, reason)
-    for hsm, consumers in sorted(azure.unsettled.items()):
-        reason = f"responds, but you have no role to check the key of {format_names(consumers)}"
-        reasons_by_hsm.setdefault(hsm, reason)
-    is_explained = azure.is_instance_down or azure.cut_off
-    vaults = [] if is_explained else find_affected_vaults(reader, azure, request.run_class)
     if not reasons_by_hsm:
-        raise OnlyVaultsAffected(vaults) if vaults else _no_candidate_error(azure)
-    for vault in vaults:  # the candidates may be unrelated, such as a drill's HSM
-        reader.reporter.warning(f"⚠ {vault.describe()}")
+        turn_to_other_outage(request.watch, is_plain=True)
+        raise _no_candidate_error(azure)
     first = lost_hsm(azure, next(iter(reasons_by_hsm)))
     is_evident = first.deleted or first.needs_triage or first.name in azure.cut_off
     if request.is_attended and len(reasons_by_hsm) == 1 and is_evident:
@@ -526,6 +525,32 @@ def identify_hsm(
         )
     lost = lost_hsm(azure, name)
     return lost.name, lost.resource_id
+
+
+def _with_tenant(azure: AzureState, watch: TenantWatch) -> tuple[AzureState, dict[str, str]]:
+    """Return a search with the tenant's outages, and why further HSMs may be meant.
+
+    Raises:
+        OtherOutage: the most urgent one is no HSM's. A lost HSM may be unused, such as a drill's.
+    """
+    outages = [outage for outage in watch.wait() if outage.store.name]
+    if outages and (outages[0].group or outages[0].store.is_vault):
+        raise OtherOutage(outages[0])
+    of_hsms = [row for row in outages if row.kind is OutageKind.NO_KEY and not row.store.is_vault]
+    names = {hsm.name.lower(): hsm.name for hsm in azure.live}
+    cut_off = {
+        names.get(outage.name, outage.name): [consumer.name for consumer in outage.consumers]
+        for outage in of_hsms
+    }
+    azure = replace(azure, cut_off=cut_off)
+    known = set(map(str.lower, lost_hsm_candidates(azure)))
+    reasons = {outage.name: outage.problem for outage in of_hsms if outage.name not in known}
+    for store in watch.tenant.stores if watch.tenant else ():
+        in_doubt = replace(azure, access=store.in_use).in_doubt if store.in_use.hsm else []
+        if in_doubt and store.name not in known:
+            reason = f"responds, but you have no role to check the key of {format_names(in_doubt)}"
+            reasons.setdefault(names.get(store.name, store.name), reason)
+    return azure, reasons
 
 
 def named_hsm(request: RecoverRequest) -> tuple[str, str]:
@@ -556,7 +581,7 @@ def _no_candidate_error(azure: AzureState) -> InputError:
         problem = f"no lost HSM was found, but the search is incomplete: {format_names(unread)}"
         hint = "The role Reader on a subscription shows its deleted HSMs, too."
     return InputError(
-        f"{problem}. {OTHER_VAULTS}",
+        f"{problem}. No vault or failover group is known to have an outage",
         hint=f"{hint} Or name the HSM, to test its connections: drengine recover --hsm NAME",
     )
 
@@ -729,24 +754,6 @@ def _test_access(reader: AzureReader, present: Present, now_ms: int) -> tuple[Pr
         present = replace(present, azure=azure, lost=lost)
         offer = decide_offer(present)
     return present, offer
-
-
-def _with_affected_vaults(
-    reader: AzureReader, request: RecoverRequest, azure: AzureState, offer: Offer
-) -> Offer:
-    """Return the offer for a working HSM, with a line for each vault that is affected.
-
-    Raises:
-        OnlyVaultsAffected: the user has named neither the HSM nor an option.
-    """
-    # A kit's inventory limits the search for the HSM's consumers, so it may have missed a vault's.
-    is_plain = not (request.hsm or request.way)
-    vaults = find_affected_vaults(reader, None if is_plain else azure, request.run_class)
-    if vaults and is_plain:
-        raise OnlyVaultsAffected(vaults)
-    if is_plain:
-        return replace(offer, problem=f"{offer.problem}. {OTHER_VAULTS}")
-    return replace(offer, advice=(*(vault.describe() for vault in vaults), *offer.advice))
 
 
 def _may_validate(present: Present, offer: Offer) -> bool:

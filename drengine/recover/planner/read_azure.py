@@ -97,23 +97,7 @@ async def search_losses(cloud: Cloud, where: CloudIdentity, now_ms: int) -> Azur
         cloud, azure, instances.keys(), now_ms, unread, everywhere=True
     )
     azure = await _with_outages(cloud, azure, instances, {}, now_ms, unread)
-    if azure.is_instance_down:  # its recovery doesn't wait for a diagnosis of every HSM
-        return azure
-
-    groups = await try_read(cloud.identity.groups(), None, [])
-    cut_off, unsettled = {}, {}
-
-    async def diagnose(hsm: HsmResource) -> None:
-        access = await read_chains(cloud, azure, hsm, {}, now_ms, unread)
-        state = replace(azure, access=access, groups=groups)
-        if state.without_key:
-            cut_off[hsm.name] = [consumer.name for consumer in state.without_key]
-        elif state.in_doubt:
-            unsettled[hsm.name] = state.in_doubt
-
-    responding = [hsm for hsm in azure.live if hsm.name.lower() not in unresponsive]
-    await each(diagnose, responding, at_once=_AT_ONCE)
-    return replace(azure, cut_off=cut_off, unsettled=unsettled)
+    return replace(azure, groups=await try_read(cloud.identity.groups(), None, []))
 
 
 async def read_loss(

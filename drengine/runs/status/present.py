@@ -40,6 +40,7 @@ def _read_lines(view: RunView, present: PresentState, now_ms: int) -> Iterator[s
         yield f"Databases: {', '.join(parts) or 'none'}{age}."
     if present.custodians:
         yield describe_shares(present)
+    yield from present.other_outages
 
 
 def describe_changes(record: Record) -> str:

@@ -1,0 +1,223 @@
+"""Name the outages that `recover` isn't working on: as they are found, and before it ends."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from threading import Lock, Timer
+from typing import Any, Final
+
+from drengine.cli import output
+from drengine.cli.asking import say_above_question
+from drengine.common.errors import DrError
+from drengine.common.shell import command
+from drengine.common.text import one_line
+from drengine.estate.recovery.outside_work import PresentState
+from drengine.estate.recovery.rows import abbreviate
+from drengine.evidence.text import clock
+from drengine.present.outages import TenantOutage, list_unread
+from drengine.present.reading import TenantReading
+from drengine.present.watch import LIMIT_SECONDS, TenantWatch
+
+_FRESH_SECONDS: Final = 10.0
+_INTERRUPTED_SECONDS: Final = 2.0
+_REPEAT_SECONDS: Final = 60.0
+"""How often the tenant is read while a run's screen names another outage, which may have ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class StillDown:
+    """What a result adds about the present.
+
+    Attributes:
+        outages: those that aren't elsewhere.
+        lines: all outages, and what wasn't read.
+        is_after_run: False if this command only shows a saved result.
+    """
+
+    outages: Sequence[TenantOutage] = ()
+    lines: Sequence[str] = ()
+    next_commands: Sequence[str] = ()
+    tenant: TenantReading | None = None
+    is_after_run: bool = True
+
+
+@dataclass
+class OutageReport:
+    """Prints what a `TenantWatch` finds.
+
+    Attributes:
+        auth, run_class: the options of this command that the advised ones need, too.
+        has_driven: a run may have changed the tenant since it was read.
+    """
+
+    watch: TenantWatch
+    auth: Sequence[str] = ()
+    run_class: Sequence[str] = ()
+    has_driven: bool = False
+    _display: PresentState = field(default_factory=PresentState)
+    _announced: set[tuple[str, str]] = field(default_factory=set)
+    _began: float = field(default_factory=time.monotonic)
+    _has_concluded: bool = False
+    _repeat: Timer | None = None
+    _lock: Lock = field(default_factory=Lock)
+
+    @property
+    def options(self) -> list[str]:
+        """The options for the recovery of another outage."""
+        return [*self.auth, *self.run_class]
+
+    @contextmanager
+    def reporting(self) -> Iterator[None]:
+        """Read the tenant during the block, and add it to JSON. Ctrl-C doesn't wait for it."""
+        self.watch.on_news = self._show_news
+        self.watch.refresh()
+        try:
+            with output.adding_to_json(self._describe_for_json):
+                yield
+            self._show_before_exit()
+        except DrError as error:
+            self._show_before_exit()
+            error.details = {**(error.details or {}), **self._describe_for_json()}
+            raise
+        finally:
+            self.stop_news()
+            self.watch.stop()
+
+    def display_for_run(self) -> PresentState:
+        """Return the state for a run's screen, which keeps showing the other outages."""
+        self.has_driven = True
+        self._display = PresentState(other_outages=self._display.other_outages)
+        return self._display
+
+    def conclude(self, *, has_ended: bool, may_wait: bool) -> StillDown:
+        """Return what the result of a run must add.
+
+        Parameters:
+            has_ended: the run has a verdict, so the tenant is read again. After a stop, its own
+                outage is no news.
+            may_wait: False after Ctrl-C.
+        """
+        self.stop_news()
+        if not has_ended:
+            self.watch.wait(LIMIT_SECONDS if may_wait else _INTERRUPTED_SECONDS)
+            outages = self._list_others()
+        else:
+            if self.has_driven or time.monotonic() - self._began > _FRESH_SECONDS:
+                self.watch.restart()
+            outages = self.watch.wait(LIMIT_SECONDS if self.has_driven else None)
+        left = [outage for outage in outages if not outage.is_elsewhere]
+        lines = [f"✗ Still down: {self._describe(outage)}." for outage in left]
+        lines += self._describe_elsewhere(outages)
+        if has_ended or self.watch.tenant is None:
+            lines += self._describe_unread(with_own=not self.has_driven)
+        commands = list(filter(None, map(self._advise, left)))
+        return StillDown(
+            left, list(map(one_line, lines)), commands, self.watch.tenant, self.has_driven
+        )
+
+    def stop_news(self) -> None:
+        """Print nothing more, except in a result."""
+        with self._lock:
+            self._has_concluded = True
+            if self._repeat:
+                self._repeat.cancel()
+
+    def _list_others(self) -> list[TenantOutage]:
+        return [
+            outage for outage in self.watch.list_outages() if not self.watch.focus.covers(outage)
+        ]
+
+    def _show_news(self) -> None:
+        stores = self.watch.focus.stores
+        # The screens for the secondary's own store say what becomes of its group.
+        others = [outage for outage in self._list_others() if outage.store not in stores]
+        with self._lock:
+            if self._has_concluded or not stores:
+                return
+            urgent = [outage for outage in others if not outage.is_elsewhere]
+            self._display.other_outages = tuple(map(self._describe_with_command, urgent))
+            if urgent and self._repeat is None:
+                self._repeat = Timer(_REPEAT_SECONDS, self._read_again)
+                self._repeat.daemon = True
+                self._repeat.start()
+            lines = self._describe_new(others)
+        say_above_question(lines)
+
+    def _read_again(self) -> None:
+        with self._lock:
+            self._repeat = None
+            if not self._has_concluded:
+                self.watch.refresh()
+
+    def _show_before_exit(self) -> None:
+        if self._has_concluded:
+            return
+        self.stop_news()
+        self.watch.wait(LIMIT_SECONDS)
+        lines = self._describe_new(self._list_others(), where="")
+        output.say_wrapped([*lines, *self._describe_unread(with_own=False)], err=True)
+
+    def _describe_new(
+        self, outages: Sequence[TenantOutage], where: str = " in a second terminal"
+    ) -> list[str]:
+        new = [outage for outage in outages if (outage.kind, outage.name) not in self._announced]
+        self._announced |= {(outage.kind, outage.name) for outage in new}
+        lines = [self._describe_with_command(row, where) for row in new if not row.is_elsewhere]
+        return [*lines, *self._describe_elsewhere(new)]
+
+    def _describe(self, outage: TenantOutage) -> str:
+        tenant, deadline_ms = self.watch.tenant, outage.deadline_ms
+        if tenant and deadline_ms and deadline_ms > tenant.read_ms:
+            return f"{outage.problem}; auto-heal may end at {clock(deadline_ms)} UTC"
+        return outage.problem
+
+    def _describe_with_command(
+        self, outage: TenantOutage, where: str = " in a second terminal"
+    ) -> str:
+        recover = outage.recover_command(self.options)
+        return one_line(f"⚠ Another outage: {self._describe(outage)}. Recover it{where}: {recover}")
+
+    def _describe_elsewhere(self, outages: Sequence[TenantOutage]) -> list[str]:
+        match [outage for outage in outages if outage.is_elsewhere]:
+            case []:
+                return []
+            case [outage]:
+                recover = outage.recover_command(self.options)
+                return [one_line(f"⚠ Elsewhere, {outage.problem}. To recover it: {recover}")]
+            case elsewhere:
+                names = ", ".join(outage.name for outage in elsewhere)
+                return [one_line(f"⚠ Elsewhere, these have outages: {names}. See: {self._scan()}")]
+
+    def _describe_unread(self, *, with_own: bool) -> list[str]:
+        """Return the one line on what wasn't read. A run or a plan speaks for its own store."""
+        tenant, focus = self.watch.tenant, self.watch.focus
+        if tenant is None:
+            return [one_line(f"? Other outages weren't checked: {self.watch.why_unread}.")]
+        known = focus.written_off | {store.name for store in focus.stores if not with_own}
+        names = [name for name in list_unread(tenant) if name not in known]
+        if not names:
+            return []
+        return [f"? Not checked for outages: {abbreviate(names, 40)}. See: {self._scan()}"]
+
+    def _scan(self) -> str:
+        return command("drengine scan {}", self.auth).rstrip()
+
+    def _advise(self, outage: TenantOutage) -> str:
+        """Return the command for an outage. For this command's own, it would end the same."""
+        if self.watch.focus.covers(outage):
+            return ""
+        recover = outage.recover_command(self.options)
+        return str(replace(recover, why=f"for the outage of {outage.name}"))
+
+    def _describe_for_json(self) -> dict[str, Any]:
+        outages = self.watch.wait(LIMIT_SECONDS)
+        tenant = self.watch.tenant
+        present = {
+            "read_ms": tenant.read_ms if tenant else 0,
+            "outages": [outage.to_json(self.options) for outage in outages],
+            "unread": list_unread(tenant) if tenant else ["the tenant"],
+        }
+        return {"present": present}

@@ -1,0 +1,66 @@
+"""Keep a recovery's result from showing as working what is down now, or couldn't be read. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from drengine.estate.recovery.rows import ON_PARTNER, WRITTEN_OFF, Health, ResourceRow, sum_up
+from drengine.present.outages import OutageKind, TenantOutage, list_unread
+from drengine.present.reading import TenantReading
+from drengine.runs.status.overview import Overview
+
+_STATES = {
+    OutageKind.NO_KEY: "can't use its key now",
+    OutageKind.NO_PRIMARY: "its failover group has no primary that responds",
+    OutageKind.SILENT_STORE: "its key store doesn't respond now",
+}
+
+
+def list_written_off(rows: Sequence[ResourceRow]) -> frozenset[str]:
+    """Return the lower-case names of the instances that were declared lost."""
+    lost = (row for row in rows if row.state in (WRITTEN_OFF, ON_PARTNER))
+    return frozenset(name.lower() for row in lost for name in row.resources)
+
+
+def list_unconfirmed(rows: Sequence[ResourceRow], tenant: TenantReading | None) -> set[str]:
+    """Return the lower-case names of the working resources that a reading may have failed on."""
+    names = {name.lower() for row in rows if row.health is Health.GOOD for name in row.resources}
+    if tenant is None:
+        return names
+    unread = set(map(str.lower, list_unread(tenant)))
+    found = {user.consumer.name.lower() for user in tenant.users}
+    return names & unread | (names - found if tenant.errors else set())
+
+
+def with_present(
+    overview: Overview,
+    rows: Sequence[ResourceRow],
+    outages: Sequence[TenantOutage],
+    unconfirmed: set[str],
+) -> Overview:
+    """Return the overview with the present state in each row that it contradicts.
+
+    Parameters:
+        rows: those of the overview, before they were summed up.
+    """
+    states = dict.fromkeys(unconfirmed, (Health.UNKNOWN, "couldn't be read now"))
+    for outage in reversed(outages):
+        names = (resource.rpartition("/")[2].lower() for resource in outage.resource_ids)
+        states |= dict.fromkeys(names, (Health.DOWN, _STATES[outage.kind]))
+
+    def update(row: ResourceRow) -> ResourceRow:
+        health, state = states.get(row.resources[0].lower(), (row.health, row.state))
+        is_known = row.health is Health.DOWN or state == row.state
+        return row if is_known else ResourceRow(row.resources, row.databases, health, state)
+
+    present_rows = list(map(update, rows))
+    if present_rows == list(rows):
+        return overview
+    return replace(
+        overview,
+        headline=f"earlier result: {overview.headline}",
+        health=min(overview.health, *(row.health for row in present_rows)),
+        counts="",
+        rows=sum_up(present_rows),
+    )

@@ -1,0 +1,57 @@
+"""Turn to another outage of the tenant, if the store that `recover` has examined has none."""
+
+from __future__ import annotations
+
+from drengine.common.azure_ids import is_among
+from drengine.common.canonical_json import JsonObject
+from drengine.common.errors import GuardError
+from drengine.estate.access.left_out import INCLUDE, LeftOut
+from drengine.host.home import Home
+from drengine.host.sign_in import SignIn
+from drengine.kit.kit import Kit
+from drengine.kit.revocations import read_revocations
+from drengine.present.focus import Focus
+from drengine.present.outages import StoreName, TenantOutage
+from drengine.present.watch import TenantWatch
+from drengine.runbook.types.known_inputs import as_names
+
+
+class OtherOutage(GuardError):
+    """The command has nothing to recover where it looked, and continues with this outage."""
+
+    def __init__(self, outage: TenantOutage) -> None:
+        super().__init__(outage.problem, hint=str(outage.recover_command()))
+        self.outage = outage
+
+
+def create_watch(
+    home: Home, sign_in: SignIn, kit: Kit | None, hsm: str, vault: str, inputs: JsonObject
+) -> TenantWatch:
+    """Return the watch of a command whose kit or options name these stores; either may be empty."""
+    named = {StoreName(hsm.lower()), StoreName(vault, is_vault=True)}
+    included = as_names(inputs.get(INCLUDE))
+    intended = LeftOut(tuple(read_revocations(kit))).intended if kit else {}
+    focus = Focus(
+        named=frozenset(store for store in named if store.name),
+        revoked=frozenset(consumer for consumer in intended if not is_among(consumer, included)),
+    )
+    return TenantWatch(home, sign_in, focus)
+
+
+def turn_to_other_outage(watch: TenantWatch | None, *, is_plain: bool) -> None:
+    """Wait for the reading of the tenant, and return only if it has no outage to offer.
+
+    Parameters:
+        is_plain: no option names a store. Otherwise, only a group of that store is offered.
+
+    Raises:
+        OtherOutage: the most urgent one.
+    """
+    if watch is None:
+        return
+    for outage in watch.wait():
+        if outage.group and (is_plain or not outage.is_elsewhere):
+            raise OtherOutage(outage)
+        if is_plain and outage.store.name and outage.store not in watch.focus.stores:
+            raise OtherOutage(outage)
+    watch.turn_to()  # nothing is offered, so every outage is named
