@@ -52,6 +52,7 @@ def _part_targets(
         yield f"vault:{str(vault).lower()}"
 
     for discovery in part.discovery.values():
+        yield from _failover_targets(discovery)
         if isinstance(discovery, (list, tuple)):
             for resource in discovery:
                 if isinstance(resource, dict) and resource.get("id"):
@@ -63,6 +64,16 @@ def _part_targets(
 
     for child in part.children.values():
         yield from _part_targets(child, load, actions)
+
+
+def _failover_targets(discovery: object) -> Iterator[str]:
+    """Yield the groups that a discovery has chosen to fail over."""
+    if not isinstance(discovery, Mapping):
+        return
+    groups = discovery.get("there") or discovery.get("failovers")
+    for group in groups if isinstance(groups, (list, tuple)) else ():
+        if isinstance(group, Mapping) and group.get("failover_group"):
+            yield str(group["id"]).lower()
 
 
 def create_run(

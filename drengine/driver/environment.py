@@ -26,6 +26,7 @@ from drengine.estate.access.occurrence import IntactLinks
 from drengine.estate.access.revocations import Revocation
 from drengine.estate.recovery.outside_work import PresentState
 from drengine.runbook.types.catalogue import ActionSpec
+from drengine.runbook.types.findings import Findings
 from drengine.runbook.types.plan import CloudIdentity, Plan, PlanPart
 from drengine.runbook.types.runbook import Runbook
 
@@ -137,6 +138,7 @@ class Environment(RunSetup):
         present: what a recovery reads while it waits for people; None to read nothing then.
         read_intact_links: returns when probes and checks have last proved links intact.
         read_later_revocations: returns those that were accepted after the plan was made.
+        warn_of_incidents: returns the open incidents that planned work names at its gates.
         inbox_ms: the interval between polls of the inbox, in wall-clock milliseconds.
         copies_to: where the journals of this run are copied; empty if they are not.
         copied: waits for that copy before anything that must not be lost with this host.
@@ -160,6 +162,7 @@ class Environment(RunSetup):
     present: PresentState | None = None
     read_intact_links: Callable[[], IntactLinks] = IntactLinks
     read_later_revocations: Callable[[], Sequence[Revocation]] = tuple
+    warn_of_incidents: Callable[[], Findings] = tuple
     inbox_ms: int = 200
     copies_to: str = ""
     warnings: Callable[[], Iterable[str]] = tuple

@@ -85,7 +85,8 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
 
     left_out = LeftOut.of_plan(plan.summary).describe(active_run.part.discovery, plan.run_class)
     later = describe_later(active_run.env.read_later_revocations(), active_run.part.discovery)
-    findings = (*returns.findings, *findings, *left_out, *later)
+    incidents = active_run.env.warn_of_incidents()
+    findings = (*returns.findings, *incidents, *findings, *left_out, *later)
     findings += tuple(map(_given_value_warning, step_state.values_to_show))
     request: dict[str, Any] = {
         "step": step_id,

@@ -5,6 +5,7 @@ what `next_action` decides:
 
     one_run       start, drive or cancel a run
     resume        continue an open run
+    make_room     offer to cancel planned work that has reserved a group
     later_cause   offer a triage for a cause that a run has found after its gate
     follow_up     protect the estate again
     new_outage    notice that the recovered HSM has failed, too

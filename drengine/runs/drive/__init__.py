@@ -3,7 +3,8 @@
 drive            check a plan, sign in, create its run, and drive it until it stops
 create           create a run without driving it, as the fleet does
 options          `Start` and `Outputs`, the values that both take
-priority         recoveries have priority over scheduled runs and follow-up runs
+priority         recoveries have priority over scheduled runs, follow-up runs and failovers
+planned_work     name open incidents at the gates of planned work, and refuse a drill
 fleet_holds      hold a fleet's open runs if its database went back in time
 copy_journals    copy the journals to another host while a run is driven
 with_kit         take approvers and notifications from the kit, and copy the journals there

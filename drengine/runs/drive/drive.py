@@ -50,6 +50,7 @@ from drengine.host.runbooks.library import Library, catalogue
 from drengine.host.secrets import SecretResolver
 from drengine.host.sign_in import SignIn
 from drengine.kit.run_link import KitLink, domain_input, kit_link
+from drengine.runbook.types.findings import Findings
 from drengine.runbook.types.plan import CloudIdentity, Plan
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.copy_folder import check_copy_folder, open_copy, previous_copy_folder
@@ -66,6 +67,7 @@ from drengine.runs.drive.follower import as_follower
 from drengine.runs.drive.intact_links import read_checked_ms, read_intact_links
 from drengine.runs.drive.later_revocations import follow_later_revocations
 from drengine.runs.drive.options import KitAccess, Outputs, Start
+from drengine.runs.drive.planned_work import follow_open_incidents, is_planned_work, refuse_drill
 from drengine.runs.notify.notifier import Notifier, notify_in_background, notify_of_end
 from drengine.runs.plans.incident_time import check_incident
 from drengine.runs.plans.stated_loss import with_stated_loss
@@ -202,6 +204,12 @@ def drive(
         check_files(plan, store, resuming=is_resume, optional=optional_file)
         check_secrets(plan, library, secrets, reporter)
         check_lab(plan.cloud, lab=home.lab is not None, reporter=reporter)  # before anyone signs in
+        warn_of_incidents: Callable[[], Findings] = tuple
+        if is_planned_work(plan, library.from_part(plan.root)):
+            own_kit = run_kit.kit if run_kit else None
+            warn_of_incidents = follow_open_incidents(store, own_kit, plan)
+            if view is None or _may_begin_change(view):
+                refuse_drill(plan, warn_of_incidents())
         if run_kit:
             start = run_kit.unlock(start, no_copy=outputs.no_copy)
         # A check stops early during an incident, so the kit isn't read again for each repair.
@@ -289,6 +297,7 @@ def drive(
                         present=as_follower(reporter).present,
                         read_intact_links=partial(read_intact_links, home, hsm, checked_ms),
                         read_later_revocations=read_later_revocations,
+                        warn_of_incidents=warn_of_incidents,
                     )
                     if run_kit:
                         env = replace(
@@ -309,6 +318,13 @@ def drive(
         # These hold the states of all child runs, which the result reads again.
         del view, progress, telemetry, listener
         return _read_result(home, store, run_id, outcome)
+
+
+def _may_begin_change(view: RunView) -> bool:
+    """Whether a run has nothing to finish: no request is under way, and it needn't clean up."""
+    is_ending = any(signal.kind in ("cancel", "rollback") for signal in view.inbox)
+    has_request = any(step.is_in_flight for step in view.steps)
+    return not (is_ending or has_request or view.rolls_back or view.cleans_up_if_cancelled)
 
 
 def _describe_ended_run(run: RunId, *, is_resume: bool) -> str:

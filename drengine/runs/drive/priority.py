@@ -7,7 +7,8 @@ refresh stays safe: before its restore it checks that the source HSM responds an
 the standby. It isn't cancelled, so it can still follow its restore.
 
 A follow-up run, such as mhsm-protect-again, can wait for days, for a gate or for a seeding. It is
-also paused, because its changes were approved for the estate as it was before the new incident.
+also paused, because its changes were approved for the estate as it was before the new incident. So
+is a planned failover, which also gives way to a follow-up run.
 
 A cancelled recovery can't end until it has deleted its empty HSM, which may fail for as long as an
 outage lasts. Meanwhile it reserves only that HSM's name.
@@ -33,7 +34,7 @@ from drengine.driver.environment import RunSetup
 from drengine.engine.run_state import read_state
 from drengine.engine.state.records import Signal
 from drengine.engine.state.run import RunState, StepState, StepStatus
-from drengine.estate.recovery.purpose import PROVES_PROTECTION
+from drengine.estate.recovery.purpose import CHECKS_FAILOVER, PROVES_PROTECTION
 from drengine.host.reporter import SILENT, Reporter
 from drengine.runbook.types.plan import Plan, PlanPart
 from drengine.runbook.types.runbook import RunClass, Step
@@ -61,11 +62,35 @@ def resolve_reservations(
     """
     if _only_cleans_up(env, env.plan):
         return [target for target in targets if target.startswith("hsm:")]
+    if is_recovery(env.plan) or is_follow_up(env, env.plan):
+        _pause_failovers(env, targets, reporter)
     if is_recovery(env.plan):
         _claim_for_recovery(env, targets, reporter)
     elif _is_scheduled(env, env.plan):
         return _targets_beside_follow_ups(env, targets)
     return sorted(set(targets) - unneeded_standbys(env, env.plan))
+
+
+def _pause_failovers(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> None:
+    """Pause the planned failovers that have reserved a target, and release their groups."""
+    for run in env.store.holders(env.plan.run_id, targets):
+        plan = plan_of(env.store, run)
+        if plan is None or not _is_planned_failover(env, plan):
+            continue
+        if env.plan.run_class not in (RunClass.INCIDENT, plan.run_class):
+            continue  # a drill doesn't stop a real failover
+        pause_follow_up(env, run, restores_standby=False)
+        env.store.release_claims(run)
+        notice = (
+            "The planned failover {} gives way to this incident, and is paused. Its plan is from"
+            " before the incident, so cancel it: drengine cancel {} --reason TEXT"
+        )
+        reporter.notice(command(notice, run, run))
+
+
+def _is_planned_failover(env: RunSetup, plan: Plan) -> bool:
+    actions = {step.action for step in env.load(plan.root).steps}
+    return CHECKS_FAILOVER in actions and "incident_at" not in plan.root.inputs
 
 
 def _claim_for_recovery(env: RunSetup, targets: Sequence[str], reporter: Reporter) -> None:
@@ -124,8 +149,9 @@ def _only_cleans_up(env: RunSetup, plan: Plan) -> bool:
 def _targets_beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[str]:
     """Return the targets that a scheduled run reserves while follow-up runs are open.
 
-    A refresh only links keys to instances, so their failover groups stay with the follow-up run.
-    The refresh needs the standby for itself, and gets it unless the follow-up has yet to attach it.
+    A refresh only links keys to instances, so their failover groups stay with the follow-up run,
+    or with a planned failover. The refresh needs the standby for itself, and gets it unless the
+    follow-up has yet to attach it.
 
     This releases the follow-up runs' reservations of the standbys that they have finished
     attaching.
@@ -133,7 +159,7 @@ def _targets_beside_follow_ups(env: RunSetup, targets: Sequence[str]) -> list[st
     own_targets = set(targets)
     for run in env.store.holders(env.plan.run_id, targets):
         plan = plan_of(env.store, run)
-        if plan is None or not is_follow_up(env, plan):
+        if plan is None or not (is_follow_up(env, plan) or _is_planned_failover(env, plan)):
             continue
         env.store.release_claims(run, only=sorted(unneeded_standbys(env, plan)))
         follow_up_targets = reserved_targets(plan, env.load, env.registry.actions)
