@@ -52,9 +52,10 @@ def _describe_missing(missing: MissingFacts) -> str:
     return missing.what.rstrip(".") + (f", id {missing.id}" if missing.id else "")
 
 
-def format_database_count(online: int, total: int) -> str:
-    """Return how many databases are online. Those of SQL Database servers are not counted."""
-    return f"{online} of {format_count(total, 'managed instance database')} online"
+def format_database_count(online: int, total: int, *, has_servers: bool = False) -> str:
+    """Return how many databases are online. `has_servers`: some are on SQL Database servers."""
+    noun = "SQL database" if has_servers else "managed instance database"
+    return f"{online} of {format_count(total, noun)} online"
 
 
 def protection_details(

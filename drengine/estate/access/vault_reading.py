@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -9,6 +10,12 @@ from drengine.common.azure_ids import is_same_id
 
 KEY_USE: Final = ("get", "unwrapKey", "wrapKey")
 """The key permissions that a consumer needs in an access policy."""
+
+
+def name_permissions(permissions: Collection[str] = KEY_USE) -> str:
+    """Return the permissions of a consumer's access policy, for a sentence."""
+    further = sorted(set(permissions) - set(KEY_USE))
+    return f"{', '.join(['get', *further])}, wrapKey and unwrapKey"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +28,7 @@ class VaultResource:
             `secrets` and so on. Entries with an application id are left out.
         network, public_access, private_endpoints: as for an HSM.
         unapproved_endpoints: the id of each other endpoint -> the status of its connection.
+        connections: the id of each of those -> that of its connection.
     """
 
     id: str
@@ -36,6 +44,7 @@ class VaultResource:
     private_endpoints: tuple[str, ...] = ()
     unapproved_endpoints: dict[str, str] = field(default_factory=dict)
     tags: dict[str, str] = field(default_factory=dict)
+    connections: dict[str, str] = field(default_factory=dict)
 
     @property
     def is_in_perimeter(self) -> bool:
@@ -59,6 +68,7 @@ class DeletedVault:
 
     Attributes:
         tenant: that of the session, because Azure doesn't show it either.
+        lacks_group: its resource group was deleted, too.
     """
 
     id: str
@@ -68,6 +78,7 @@ class DeletedVault:
     scheduled_purge_date: str
     tags: dict[str, str] = field(default_factory=dict)
     tenant: str = ""
+    lacks_group: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +126,8 @@ class VaultRead:
         roles_unread: why they couldn't be listed.
         copies: only searched for keys that were purged.
         was_deleted: a run has found it deleted, which loses its role assignments.
+        has_lost_grants: a consumer's grant is proved missing, or was when a run began.
+        is_in_other_tenant: it wasn't found, and its host refuses this tenant's token.
     """
 
     live: VaultResource | None = None
@@ -124,6 +137,8 @@ class VaultRead:
     roles_unread: str = ""
     copies: tuple[KeyCopy, ...] = ()
     was_deleted: bool = False
+    has_lost_grants: bool = False
+    is_in_other_tenant: bool = False
 
     @property
     def id(self) -> str:
@@ -136,11 +151,11 @@ class VaultRead:
         scope = self.live.key_scope(key) if self.live and key else self.id
         return [role for role in self.roles if role.covers(scope)]
 
-    def grants(self, principal: str, key: str) -> bool:
+    def grants(self, principal: str, key: str, permissions: tuple[str, ...] = KEY_USE) -> bool:
         """Whether a principal's own policy or built-in role lets it use a key."""
         if self.live is None:
             return False
         if not self.live.uses_roles:
-            return self.live.policy_allows(principal)
+            return self.live.policy_allows(principal, permissions)
         own = (role for role in self.roles_on(key) if is_same_id(role.principal, principal))
         return any(role.is_certain for role in own)
