@@ -56,6 +56,7 @@ USERS: Final = "proof.users"
 _EQUIVALENT_ACTIONS: Final = {
     "keyvault.prove_databases": DATABASES,
     "sqlmi.prove_failover": DATABASES,
+    "sqlmi.prove_primary": DATABASES,
     "keyvault.prove_consumers": USERS,
 }
 """Action -> the proof that it provides in another way."""
