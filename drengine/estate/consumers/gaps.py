@@ -6,9 +6,9 @@ Plans, signed facts, inventories and evidence list gaps as sentences. Where a re
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, cast
-from urllib.parse import urlsplit
 
 from drengine.common.azure_ids import part_of_id
 from drengine.common.json_values import mapping, texts
@@ -18,6 +18,8 @@ from drengine.estate.request_failures import ADVICE, FailedRead, Failure
 
 GAP_CAUSES: Final = "gap_causes"
 """The member beside a stored list of gaps: a sentence -> the `cause` of its `GapText`."""
+
+_KEYS: Final = re.compile(r"https://([\w-]+)\.[^/]+/keys")
 
 
 class GapText(str):  # noqa: SLOT000 - it has an attribute
@@ -83,16 +85,16 @@ def find_gap_remedy(gap: str) -> GapRemedy | None:
             " drengine.yaml, and signs that with 'drengine init'"
         )
         return GapRemedy(advice, "To identify it", command("az ad sp show --id {}", principal))
-    failure, scope = cause.get("failure"), urlsplit(cause.get("scope", ""))
+    failure, scope = cause.get("failure"), cause.get("scope", "")
     if failure in ADVICE:
         return GapRemedy(ADVICE[Failure(failure)])
     if failure != Failure.ROLE:
         return None
-    if scope.path == "/keys":
+    if hsm := _KEYS.fullmatch(scope):
         advice = "Look for unknown principals in the roles at /, /keys and each /keys/NAME"
         roles = "az keyvault role assignment list --hsm-name {} --scope /"
-        return GapRemedy(advice, "To list them", command(roles, scope.netloc.partition(".")[0]))
-    if subscription := part_of_id(scope.path, "subscriptions"):
+        return GapRemedy(advice, "To list them", command(roles, hsm[1]))
+    if subscription := part_of_id(scope, "subscriptions"):
         grant = "az role assignment create --role Reader --assignee PRINCIPAL --scope {}"
         return GapRemedy("", "To get read access", command(grant, f"/subscriptions/{subscription}"))
     return None
