@@ -666,8 +666,8 @@ class Vaults(Protocol):
     The methods for keys raise `GuardError` if a vault's URI is not in the session's cloud.
     """
 
-    async def all(self) -> Sequence[Vault]:
-        """Return every vault of the subscription."""
+    async def all(self, subscription: str = "", /) -> Sequence[Vault]:
+        """Return every vault of a subscription, by default the session's."""
 
     def keys(self, uri: str) -> Keys:
         """Return the keys of the vault at `uri`; nothing is sent."""

@@ -17,7 +17,7 @@ from drengine.azure.arm import ArmDocuments
 from drengine.azure.endpoints import host_of
 from drengine.azure.hsm_client import HsmClient, expiry_body, parse_key_version
 from drengine.azure.hsms import approved_endpoints
-from drengine.common.azure_ids import region_key
+from drengine.common.azure_ids import region_key, subscription_of
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
 from drengine.estate.api_versions import KEY_VAULT, ROLES_API, VAULT_KEYS_API
@@ -41,7 +41,7 @@ _ABSENT: Final = frozenset({"KeyNotFound", "NotFound"})
 
 
 class KeyVaults:
-    """Implements `ports.Vaults` for one subscription."""
+    """Implements the part of `ports.Vaults` that a pair of vaults needs."""
 
     def __init__(self, documents: ArmDocuments, subscription: str) -> None:
         self._documents = documents
@@ -49,8 +49,9 @@ class KeyVaults:
         self._subscription = subscription
         self._clients: dict[str, HsmClient] = {}
 
-    async def all(self) -> Sequence[Vault]:
-        path = f"/subscriptions/{self._subscription}/providers/Microsoft.KeyVault/vaults"
+    async def all(self, subscription: str = "") -> Sequence[Vault]:
+        scope = f"/subscriptions/{subscription or self._subscription}"
+        path = f"{scope}/providers/Microsoft.KeyVault/vaults"
         what = "listing the vaults of the subscription"
         return await self._documents.collect(what, path, KEY_VAULT.newest, parse_vault)
 
@@ -90,7 +91,7 @@ class KeyVaults:
             name = uuid.uuid5(uuid.NAMESPACE_URL, f"{scope}#{principal}".lower())
             path = f"{scope}/providers/Microsoft.Authorization/roleAssignments/{name}"
             role = (
-                f"/subscriptions/{self._subscription}/providers/Microsoft.Authorization"
+                f"{subscription_of(vault.id)}/providers/Microsoft.Authorization"
                 f"/roleDefinitions/{_ENCRYPTION_USER}"
             )
             properties: dict[str, Any] = {

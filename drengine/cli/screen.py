@@ -210,7 +210,7 @@ def _header_lines(view: RunView, now_ms: int, ended: RunResult | None) -> tuple[
         symbol, word, colour = "●", "all steps have ended", "cyan"
     end_ms = state.finished_ms or now_ms
     elapsed_ms = end_ms - view.started_ms()
-    label = banner(str(state.run_class), lab=view.lab)
+    label = banner(view.class_label, lab=view.lab)
     virtual = " virtual" if view.lab else ""
     parts = [
         apply_style(f"{symbol} {word}", fg=colour, bold=True),

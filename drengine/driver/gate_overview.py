@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 from drengine.actions.gate_wording.findings import caution_of
 from drengine.actions.rules.deadline import LOST_REGION_WINDOW, find_deadline, since_new_outage
@@ -19,9 +19,12 @@ from drengine.estate.differences.known_versions import KnownVersion, describe_ve
 from drengine.estate.recovery.purpose import RESTORES_BACKUP
 from drengine.runbook.planning.gate_context import EFFECTS
 from drengine.runbook.types.findings import Findings
-from drengine.runbook.types.gate_context import GateOverview
+from drengine.runbook.types.gate_context import GateCheck, GateOverview
 from drengine.runbook.types.plan import Plan, PlanPart
 from drengine.runbook.types.plan_summary import RequestSummary
+
+_CHECK_RULE: Final = "planned-failover"
+_NEW_ROLES_RULE: Final = "new-roles"
 
 
 def gate_overview(
@@ -43,8 +46,11 @@ def gate_overview(
     inputs = dict(plan.root.inputs)
     is_assumed = bool(outage.get("is_assumed") or summary.get("incident_is_latest"))
     all_findings = [*findings, {"facts": outage}]
+    last_success = None
     for record in records:
-        if record.type is RecordType.GATE_REQUESTED:
+        if record.type is RecordType.STEP_SUCCEEDED:
+            last_success = record
+        elif record.type is RecordType.GATE_REQUESTED:
             all_findings += record.body.get("findings", ())
         elif record.type is RecordType.GATE_VOIDED and record.body.get(MAY_BE_NEW_OUTAGE):
             summary, all_findings = since_new_outage(plan.summary, record.at_ms), [*findings]
@@ -92,7 +98,19 @@ def gate_overview(
         overview["uses_open_hsm"] = True
     if summary.get("missing_keys") and (overview["number"] == 1 or not certain_gates):
         overview["missing_keys"] = describe_missing_keys(summary)
+    if plan.is_planned_change:
+        overview["is_planned_change"] = True
+    if last_success and (checked := _find_failover_check(last_success)):
+        overview["checked"] = checked
     return overview
+
+
+def _find_failover_check(success: Record) -> GateCheck | None:
+    """Return the check that a step's success records; None if it has checked no failover group."""
+    rules = {finding["rule"] for finding in success.body.get("findings", ())}
+    if _CHECK_RULE not in rules:
+        return None
+    return {"at": utc_text(success.at_ms), "is_after_failover": _NEW_ROLES_RULE in rules}
 
 
 def describe_missing_keys(summary: RequestSummary, *, with_dates: bool = True) -> str:

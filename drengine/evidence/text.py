@@ -31,6 +31,11 @@ def minute(ms: int) -> str:
     return f"{utc(ms)[:10]} at {clock(ms)} UTC"
 
 
+def second(ms: int) -> str:
+    """Return an exact time for use in a sentence: `2026-11-22 at 10:00:31 UTC`."""
+    return f"{utc(ms)[:10]} at {utc(ms)[11:19]} UTC"
+
+
 def join_names(names: Sequence[str]) -> str:
     """Join names as `a, b and c`; more than six as `a, b, c, d, e, f and 2 more`.
 

@@ -363,7 +363,7 @@ def _build_header(view: RunView, context: PageContext) -> PageHeader:
     return PageHeader(
         run=root.run,
         title=str(root.first_record["title"]),
-        run_class=str(root.run_class),
+        run_class=view.class_label,
         lab=view.lab,
         symbol=symbol,
         word=word,

@@ -81,7 +81,10 @@ class FakeGroup:
     async def poll(self, _: Operation) -> OperationStatus:
         return OperationStatus(OperationState.FAILED, error_code=self.code)
 
+    async def subscriptions(self) -> list[str]:
+        return []
+
     def given(self, **more: Any) -> Any:
-        cloud = SimpleNamespace(sql=self, rows=self, operations=self, hsm=self.hsm)
+        cloud = SimpleNamespace(sql=self, rows=self, operations=self, hsm=self.hsm, consumers=self)
         values = {"group": group(), "groups": [group()]} | more.pop("values", {})
         return context(cloud, values=values, **more)

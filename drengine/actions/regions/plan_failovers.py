@@ -16,11 +16,11 @@ from drengine.actions.shapes.groups import (
 )
 from drengine.actions.shapes.region_facts import FailoverPermissions, GroupFailover
 from drengine.actions.sql.fail_over import FAIL_OVER, describe_failover
+from drengine.actions.sql.find_group import find_group, read_group_instance
 from drengine.actions.sql.groups import describe_instance, describe_pair, make_names_unique
-from drengine.common.azure_ids import group_of, is_same_id, part_of_id, region_key
+from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import InputError
 from drengine.common.gather import each
-from drengine.common.text import format_names
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.consumers.key_validation import VALIDATE_ACTION
 from drengine.runbook.types.catalogue import Needs, Parameter
@@ -35,7 +35,7 @@ async def discover_failovers(ctx: StepContext) -> PlannedFailovers:
     Raises:
         InputError: a group isn't found or has no instance in the region `to`, or none has to move.
     """
-    views = await each(partial(_find_group, ctx), as_names(ctx.values["groups"]))
+    views = await each(partial(find_group, ctx), as_names(ctx.values["groups"]))
     by_primary = {view.primary.lower(): view for view in views}  # one may be named twice
     groups = make_names_unique(await each(partial(_read_group, ctx), by_primary.values()))
     wanted = region_key(str(ctx.values.get("to") or ""))
@@ -59,44 +59,13 @@ async def discover_failovers(ctx: StepContext) -> PlannedFailovers:
     return {"there": there, "back": back}
 
 
-async def _find_group(ctx: StepContext, name_or_id: str) -> FailoverGroup:
-    """Return a group by its resource id, or by its name in the session's subscription."""
-    wanted = name_or_id.strip()
-    is_id = wanted.startswith("/")
-    instances = await ctx.cloud.sql.instances(part_of_id(wanted, "subscriptions") if is_id else "")
-    if is_id:
-        group = group_of(wanted)
-        instances = [member for member in instances if is_same_id(group_of(member.id), group)]
-    views = await ctx.cloud.sql.failover_groups(instances)
-    name = wanted.rpartition("/")[2].lower()
-    matching = [view for view in views if view.name.lower() == name]
-    if not matching:
-        names = format_names(sorted({view.name for view in views})) or "none"
-        raise InputError(
-            f"the failover group {wanted} wasn't found; nothing was sent",
-            hint=f"Groups that were found: {names}. For another subscription, give the group's id.",
-        )
-    if len({view.primary.lower() for view in matching}) > 1:
-        raise InputError(
-            f"Azure shows more than one primary for the name {wanted}; nothing was sent",
-            hint="If the group is failing over, wait. If several groups have this name, give the id"
-            f" of one: {', '.join(view.id for view in matching)}",
-        )
-    return matching[0]
-
-
 async def _read_group(ctx: StepContext, view: FailoverGroup) -> PlannedGroup:
     primary, secondary = await each(partial(_read_member, ctx), (view.primary, view.secondary))
     return describe_pair(view, primary, secondary)
 
 
 async def _read_member(ctx: StepContext, instance_id: str) -> GroupMember:
-    instance = await ctx.cloud.sql.get(instance_id)
-    if instance is None:
-        raise InputError(
-            f"{instance_id} is in the failover group, but doesn't exist; nothing was sent",
-            hint="A planned failover needs both instances.",
-        )
+    instance = await read_group_instance(ctx, instance_id)
     databases = await ctx.cloud.sql.databases(instance.id)
     return {
         **describe_instance(instance),

@@ -28,11 +28,17 @@ from drengine.actions.shapes.vaults import (
     VaultGroup,
     VaultGroupMember,
 )
+from drengine.actions.sql.find_group import (
+    find_group,
+    list_other_subscriptions,
+    read_group_instance,
+)
 from drengine.azure.ports import Cloud
-from drengine.common.azure_ids import region_key
-from drengine.common.errors import AzureError, GuardError, InputError
-from drengine.common.gather import each, gather
-from drengine.estate.azure_resources import SQL_KEY_BITS, FailoverGroup, Instance, KeyVersion, Vault
+from drengine.common.azure_ids import part_of_id, region_key
+from drengine.common.errors import GuardError, InputError
+from drengine.common.gather import each, gather, read_subscriptions
+from drengine.common.text import format_names
+from drengine.estate.azure_resources import SQL_KEY_BITS, KeyVersion, Vault
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.key_properties import (
     WRAP_OPERATIONS,
@@ -85,7 +91,7 @@ async def read_vault_pair(ctx: StepContext) -> tuple[Vault, Vault]:
     Raises:
         GuardError: a vault is gone.
     """
-    listed = await ctx.cloud.vaults.all()
+    listed = await ctx.cloud.vaults.all(part_of_id(ctx.plan["pair"][FIRST]["id"], "subscriptions"))
     names = [str(ctx.plan["pair"][position]["name"]) for position in (FIRST, SECOND)]
     vaults = [vault_named(listed, name) for name in names]
     existing = [vault for vault in vaults if vault is not None]
@@ -155,20 +161,11 @@ async def discover_pair(ctx: StepContext) -> PlannedVaultPair:
 
     Raises:
         InputError: a vault or the group doesn't exist, both names are the same vault, `new_key` is
-            invalid, a member can't be read in this subscription, the primary's protector is in
-            neither vault, or a default would make the new key weaker than a protector.
+            invalid, the primary's protector is in neither vault, or a default would make the new
+            key weaker than a protector.
         NotAuthorized: this principal may not read the keys.
     """
-    listed = await ctx.cloud.vaults.all()
-    names = [str(ctx.values[f"{position}_vault"]) for position in (FIRST, SECOND)]
-    vaults = [vault_named(listed, name) for name in names]
-    if missing := [name for name, vault in zip(names, vaults, strict=True) if vault is None]:
-        available = ", ".join(sorted(vault.name for vault in listed)) or "none"
-        raise InputError(
-            f"there is no vault {', '.join(missing)} in this subscription; nothing was sent",
-            hint=f"Vaults here: {available}. A key's backup opens in no other subscription.",
-        )
-    first, second = (vault for vault in vaults if vault is not None)
+    first, second = await _find_vaults(ctx)
     if first.id.lower() == second.id.lower():
         raise InputError(
             f"{first.name} is named twice: a pair needs two vaults; nothing was sent",
@@ -203,6 +200,36 @@ async def discover_pair(ctx: StepContext) -> PlannedVaultPair:
         "validity_seconds": await validity_of(ctx.cloud, readable, key) if new_key else None,
     }
     return await _with_new_key(ctx, readable, plan) if new_key else plan
+
+
+async def _find_vaults(ctx: StepContext) -> tuple[Vault, Vault]:
+    """Return both vaults, from the session's subscription or else from the one that has the first.
+
+    Raises:
+        AzureError: the first vault wasn't found, and may be among those that can't be listed.
+        InputError: a vault wasn't found, or the two are in different subscriptions.
+    """
+    first_name, second_name = (str(ctx.values[f"{position}_vault"]) for position in (FIRST, SECOND))
+    listed = await ctx.cloud.vaults.all()
+    if vault_named(listed, first_name) is None:
+        others = await read_subscriptions(await list_other_subscriptions(ctx), ctx.cloud.vaults.all)
+        lists = (
+            vaults for vaults in others.by_subscription.values() if vault_named(vaults, first_name)
+        )
+        listed = next(lists, ()) or [*listed, *others.require_all()]
+    first, second = vault_named(listed, first_name), vault_named(listed, second_name)
+    if first and second:
+        return first, second
+    available = format_names(sorted(vault.name for vault in listed)) or "none"
+    if first is None:
+        raise InputError(
+            f"there is no vault {first_name} in the readable subscriptions; nothing was sent",
+            hint=f"Vaults that were found: {available}.",
+        )
+    raise InputError(
+        f"there is no vault {second_name} in the subscription of {first.name}; nothing was sent",
+        hint=f"Vaults there: {available}. A key's backup opens in no other subscription.",
+    )
 
 
 async def _with_new_key(
@@ -305,58 +332,15 @@ def _check_new_key_name(key: str, longest_vault: int) -> None:
         )
 
 
-async def _find_group(ctx: StepContext, name: str, instances: Sequence[Instance]) -> FailoverGroup:
-    """Return a failover group by its name, even if another team's groups can't be listed.
-
-    Raises:
-        AzureError: the group wasn't found, and may be among those that can't be listed.
-        InputError: the group wasn't found.
-    """
-    errors: list[AzureError] = []
-
-    async def list_groups(instance: Instance) -> Sequence[FailoverGroup]:
-        try:
-            return await ctx.cloud.sql.failover_groups([instance])
-        except AzureError as error:
-            errors.append(error)
-            return ()
-
-    by_place = {(instance.resource_group, instance.location): instance for instance in instances}
-    groups = [group for listed in await each(list_groups, by_place.values()) for group in listed]
-    for group in sorted(groups, key=lambda group: group.id.lower()):
-        if group.name.lower() == name.lower():
-            return group
-    if errors:
-        raise errors[0]
-    names = ", ".join(sorted({group.name for group in groups})) or "none"
-    raise InputError(
-        f"no instance that you can read in this subscription is in a failover group {name};"
-        " nothing was sent",
-        hint=f"Failover groups here: {names}",
-    )
-
-
-async def _read_group(ctx: StepContext, name: str) -> VaultGroup:
+async def _read_group(ctx: StepContext, name_or_id: str) -> VaultGroup:
     """Return a failover group as `sqlmi.groups` does, with the keys that each member has linked.
 
     Raises:
-        InputError: the group wasn't found, or a member isn't listed in this subscription.
+        InputError: the group or a member wasn't found.
     """
-    instances = await ctx.cloud.sql.instances()
-    group = await _find_group(ctx, name, instances)
-    by_id = {instance.id.lower(): instance for instance in instances}
-    pair = {
-        PRIMARY: by_id.get(group.primary.lower()),
-        SECONDARY: by_id.get(group.secondary.lower()),
-    }
-    if any(instance is None for instance in pair.values()):
-        raise InputError(
-            f"a member of {group.name} is in another subscription, or you can't read it; nothing"
-            " was sent",
-            hint="Its keys cannot be changed from here: link them there manually.",
-        )
+    group = await find_group(ctx, name_or_id)
     members = await gather(
-        *(_read_member(ctx, role, instance) for role, instance in pair.items() if instance)
+        _read_member(ctx, PRIMARY, group.primary), _read_member(ctx, SECONDARY, group.secondary)
     )
     return {
         "name": group.name,
@@ -366,8 +350,8 @@ async def _read_group(ctx: StepContext, name: str) -> VaultGroup:
     }
 
 
-async def _read_member(ctx: StepContext, role: str, instance: Instance) -> VaultGroupMember:
-    sql = ctx.cloud.sql
+async def _read_member(ctx: StepContext, role: str, instance_id: str) -> VaultGroupMember:
+    sql, instance = ctx.cloud.sql, await read_group_instance(ctx, instance_id)
     rows, protector, databases = await gather(
         sql.keys(instance.id), sql.protector(instance.id), sql.databases(instance.id)
     )
@@ -490,7 +474,7 @@ DISCOVERIES: Final = (
             Parameter("first_vault", "the vault that has the keys", type="string"),
             Parameter("second_vault", "the vault that is to have them, too", type="string"),
             Parameter(
-                "failover_group", "name of the group whose instances use them", type="string"
+                "failover_group", "name or id of the group whose instances use them", type="string"
             ),
             Parameter("new_key", "name of a new protector", required=False, type="string"),
             Parameter("key_type", "its type: RSA or RSA-HSM", required=False, type="string"),

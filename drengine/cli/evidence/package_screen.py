@@ -43,7 +43,7 @@ def describe_package(path: Path, check: PackageCheck, names_from: str) -> Iterat
     )
     if untrusted:
         yield f"⚠ NOT TRUSTED: sign-off by {join_names(untrusted)}"
-    banner = output.banner(facts.run_class, lab=facts.is_lab)
+    banner = output.banner(facts.class_label, lab=facts.is_lab)
     symbol, _ = HEALTH_SYMBOLS[judgement.health]
     yield f"{symbol} {banner} {facts.run}, recomputed: {judgement.headline}"
     times = " ".join(map(_describe_objective, objectives))

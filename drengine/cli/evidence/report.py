@@ -83,7 +83,7 @@ def report_command(
     --package asks for the details that are missing from the record, seals the runs that aren't
     sealed, and signs the record, the report and the evidence together.
 
-    The folder's record.html is the one-page record, which a practice or rehearsal gets, too.
+    The folder's record.html is the auditor's record, which every other run gets, too.
     --reference, --purpose, --objectives-by and --test-every add to it, and are remembered.
 
     With --out, the folder has the run's journals, plan, facts, report and checksums, and can be
@@ -423,7 +423,7 @@ def _print_valid_run(
 
     output.say(f"✓ {run_result['folder']}: chains, checksums, plan and facts agree")
     verdict = format_verdict(facts)
-    output.say(f"{output.banner(facts.run_class, lab=facts.is_lab)}  {facts.run}  {verdict}")
+    output.say(f"{output.banner(facts.class_label, lab=facts.is_lab)}  {facts.run}  {verdict}")
     if run_result["losses"] and not is_brief:
         output.say(f"⚠ Lost: {'; '.join(run_result['losses'])}.")
     if facts.protection and not is_brief:

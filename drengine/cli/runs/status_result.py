@@ -61,7 +61,7 @@ def render_status(
         ("Details", command("drengine status {} --verbose", protection.recovery)),
     ]
     layout = current_layout()
-    banner = output.banner(str(view.root.run_class), lab=view.lab)
+    banner = output.banner(view.class_label, lab=view.lab)
     lines = render_result(overview, banner, more, layout)
     title = layout.text(
         f"{protection.recovery}: {saved}; Azure wasn't read.",

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, Final
 
+from drengine.common.json_values import mapping, objects, text, texts
 from drengine.common.times import instant_ms
 
 TIMES: Final[Mapping[str, str]] = {
@@ -80,6 +81,21 @@ class TimeFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class LossCause:
+    """What kept consumers from their key, and the last change of that resource in the activity log.
+
+    Attributes:
+        changed_at, changed_by: UTC text and the caller; empty if the log has no change.
+    """
+
+    problem: str
+    consumers: tuple[str, ...]
+    changed_at: str = ""
+    changed_by: str = ""
+    is_deletion: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class FoundLoss:
     """What was known about a loss when its recovery was planned. An unknown member is empty.
 
@@ -99,6 +115,7 @@ class FoundLoss:
     noticed_at: str = ""
     noticed_by: str = ""
     outage_at: str = ""
+    causes: tuple[LossCause, ...] = ()
 
     @property
     def outage_ms(self) -> int | None:
@@ -123,7 +140,16 @@ class FoundLoss:
     @classmethod
     def from_summary(cls, summary: Mapping[str, Any]) -> FoundLoss:
         """Return what a plan's summary records about the loss."""
-        recorded = summary.get("loss")
-        values = recorded if isinstance(recorded, Mapping) else {}
-        texts = (values.get(member.name) for member in fields(cls))
-        return cls(*(text if isinstance(text, str) else "" for text in texts))
+        recorded = mapping(summary.get("loss"))
+        causes = (
+            LossCause(
+                text(cause.get("problem")),
+                texts(cause.get("consumers")),
+                text(cause.get("changed_at")),
+                text(cause.get("changed_by")),
+                is_deletion=cause.get("is_deletion") is True,
+            )
+            for cause in objects(recorded.get("causes"))
+        )
+        names = (member.name for member in fields(cls) if member.name != "causes")
+        return cls(**{name: text(recorded.get(name)) for name in names}, causes=tuple(causes))

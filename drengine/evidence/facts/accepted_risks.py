@@ -1,13 +1,16 @@
-"""List the warnings that approvers were shown and accepted. They are no deviations."""
+"""List the findings that approvers have accepted. They are no deviations."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from drengine.common.traits import Trait
 from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.types import DeviationFacts, EvidenceFacts, FindingFacts, GateFacts
 from drengine.runbook.types.findings import Severity
+
+_OUTAGE_TRAITS: Final = frozenset({Trait.COUNTS_INACCESSIBLE, Trait.PAST_AUTO_HEAL})
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,21 +29,6 @@ class AcceptedRisk:
         """Whether a deviation is this warning, in the gate's run or in one of its children."""
         is_same = deviation.kind == "warning" and deviation.message == self.warning.message
         return is_same and f"{deviation.run}/".startswith(f"{self.gate.run}/")
-
-
-def list_accepted_risks(*runs: EvidenceFacts) -> list[AcceptedRisk]:
-    """Return the approved warnings that were on the approval screen, except for the causes."""
-    return [
-        risk
-        for risk in list_approved_warnings(*runs)
-        if risk.warning.is_always_shown and not risk.warning.is_cause
-    ]
-
-
-def list_other_warnings(*runs: EvidenceFacts) -> list[str]:
-    """Return the warnings of approved requests that an approval screen may have omitted."""
-    warnings = (approved.warning for approved in list_approved_warnings(*runs))
-    return [*dict.fromkeys(warning.message for warning in warnings if not warning.is_always_shown)]
 
 
 def list_causes(*runs: EvidenceFacts) -> list[str]:
@@ -62,5 +50,10 @@ def list_approved_warnings(*runs: EvidenceFacts) -> list[AcceptedRisk]:
 
 def _is_risk(finding: FindingFacts) -> bool:
     """Whether a finding warns of a risk. No approval excuses an outage or a ceremony's faults."""
-    is_outage = {Trait.COUNTS_INACCESSIBLE, Trait.PAST_AUTO_HEAL}.intersection(finding.traits)
-    return finding.severity == Severity.WARN and finding.rule != "CEREMONY" and not is_outage
+    is_excusable = finding.rule != "CEREMONY" and _OUTAGE_TRAITS.isdisjoint(finding.traits)
+    return finding.severity == Severity.WARN and is_excusable
+
+
+def is_outage(finding: FindingFacts) -> bool:
+    """Whether a finding describes the outage or its cause, which nobody could refuse to accept."""
+    return finding.is_cause or not _OUTAGE_TRAITS.isdisjoint(finding.traits)

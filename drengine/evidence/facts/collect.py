@@ -32,6 +32,11 @@ from drengine.estate.differences.known_versions import UNRESTORED, KnownVersion
 from drengine.estate.recovery.outcome import NOT_AWAITED, Loss, LossFacts
 from drengine.estate.recovery.practice_result import has_reset_instance, practice_result
 from drengine.estate.recovery.read_tasks import tasks_of_runs
+from drengine.evidence.facts.changes import (
+    list_failovers,
+    list_planned_resources,
+    list_protector_switches,
+)
 from drengine.evidence.facts.deviations import (
     clock_deviations,
     clocks_of,
@@ -270,6 +275,10 @@ class FactCollector:
             practice=practice_result(trace.state for trace in traces),
             notes=notes_of(traces),
             overrides=overrides_of(traces),
+            is_planned_change=self._plan.is_planned_change,
+            failovers=tuple(list_failovers(traces, runs)),
+            protector_switches=tuple(list_protector_switches(traces, runs)),
+            resources=tuple(dict.fromkeys(list_planned_resources(self._plan.root))),
             recovery_times=run_times(
                 traces, self._plan, incident_of(traces, self._plan), recovers=recovers
             ),

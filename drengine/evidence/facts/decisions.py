@@ -99,6 +99,7 @@ class PeopleLog:
             outcome="open",
             decided=None,
             why="",
+            request=body,
         )
         self.gates.append(gate)
 
@@ -192,9 +193,12 @@ class PeopleLog:
     def _end_gate(self, record: Record, outcome: str, why: str, step: str = "") -> None:
         """Set the outcome of the newest gate of `step`, which defaults to the record's step."""
         ended = moment(record)
-        self._change_gate(
-            record, lambda gate: replace(gate, outcome=outcome, decided=ended, why=why), step
-        )
+
+        def end(gate: GateFacts) -> GateFacts:
+            was_approved = gate.was_approved or outcome == "approved"
+            return replace(gate, outcome=outcome, decided=ended, why=why, was_approved=was_approved)
+
+        self._change_gate(record, end, step)
 
     def _change_gate(
         self, record: Record, change: Callable[[GateFacts], GateFacts], step: str = ""

@@ -29,6 +29,7 @@ from drengine.estate.recovery.outcome import (
 )
 from drengine.estate.recovery.practice_result import PracticeResult
 from drengine.evidence.facts.recovery_times import RecoveryTimes
+from drengine.runbook.types.plan import PLANNED_CHANGE
 
 FACTS_SCHEMA: Final = "drengine/evidence-facts/v1"
 
@@ -250,6 +251,8 @@ class GateFacts:
     Attributes:
         outcome: `approved`, `rejected`, `voided` or `open`.
         facts: observation name -> what was shown and is approved.
+        request: the body of its record.
+        was_approved: it has passed, even if it was voided afterwards.
     """
 
     run: str
@@ -267,6 +270,8 @@ class GateFacts:
     outcome: str
     decided: Moment | None
     why: str
+    request: JsonObject = field(default_factory=dict, metadata={"stored": False})
+    was_approved: bool = field(default=False, metadata={"stored": False})
 
 
 @dataclass(frozen=True, slots=True)
@@ -465,6 +470,44 @@ class CeremonyFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class FailoverFacts:
+    """One failover of one group.
+
+    Attributes:
+        is_sent: this run requested it; otherwise it found the group failed over.
+        ended_ms: when the new primary was read back; None if it wasn't.
+    """
+
+    group: str
+    from_instance: str
+    from_region: str
+    to_instance: str
+    to_region: str
+    is_forced: bool
+    is_sent: bool
+    began_ms: int
+    ended_ms: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectorSwitch:
+    """An instance's new TDE protector, and when the run read it back."""
+
+    instance: str
+    uri: str
+    at_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceFacts:
+    """A resource in Azure. `type` is in lower case, and `subscription` is empty if unknown."""
+
+    type: str
+    name: str
+    subscription: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class LeftFacts:
     """A resource that a cancelled or rolled-back run leaves in the cloud, and its cost."""
 
@@ -611,6 +654,8 @@ class EvidenceFacts:
         service_checks: the result of each of a company's checks, with its title as the statement.
         protection: None unless the run compares the estate with its inventory after a recovery.
         recovery_times: keys back and service back. Unlike `rto`, they don't depend on `measure`.
+        is_planned_change: see `Plan.is_planned_change`.
+        resources: those that the plan has read.
     """
 
     run: str
@@ -676,6 +721,15 @@ class EvidenceFacts:
     earlier_loss_ms: int | None = field(default=None, metadata={"stored": False})
     service_checks: tuple[Criterion, ...] = field(default=(), metadata={"stored": False})
     attached_ceremonies: tuple[CeremonyFacts, ...] = field(default=(), metadata={"stored": False})
+    is_planned_change: bool = field(default=False, metadata={"stored": False})
+    failovers: tuple[FailoverFacts, ...] = field(default=(), metadata={"stored": False})
+    protector_switches: tuple[ProtectorSwitch, ...] = field(default=(), metadata={"stored": False})
+    resources: tuple[ResourceFacts, ...] = field(default=(), metadata={"stored": False})
+
+    @property
+    def class_label(self) -> str:
+        """What people are shown as the run's class."""
+        return PLANNED_CHANGE if self.is_planned_change else self.run_class
 
     @property
     def ceremonies(self) -> tuple[CeremonyFacts, ...]:

@@ -145,6 +145,8 @@ def _headline(facts: EvidenceFacts, protection: RecoveryAftermath) -> str:
 def _meaning_of_class(facts: EvidenceFacts) -> str:
     if facts.run_class == RunClass.INCIDENT:
         return _meaning_of_incident(facts)
+    if facts.run_class == RunClass.DRILL and not recovers(facts) and facts.sends:
+        return "A planned test. Its changes were really made."
     if facts.run_class == RunClass.DRILL:
         return "An exercise. No disaster had happened."
     if facts.run_class == RunClass.ROUTINE:
@@ -155,8 +157,10 @@ def _meaning_of_class(facts: EvidenceFacts) -> str:
 
 
 def _meaning_of_incident(facts: EvidenceFacts) -> str:
+    changed = "a lab" if facts.is_lab else "real systems"
+    if facts.is_planned_change:
+        return f"Planned work on {changed}. It is no recovery."
     if not recovers(facts):
-        changed = "a lab" if facts.is_lab else "real systems"
         return f"Changes to {changed}, with the approvals that an incident requires."
     if facts.is_lab:
         return "This happened in a lab, not in Azure. The procedure is that of a real incident."

@@ -73,7 +73,7 @@ def people_of(facts: EvidenceFacts) -> tuple[Participation, ...]:
         if delivery.accepted is not None:
             did = f"delivered {delivery.ask or delivery.kind}"
             is_custodian = person(delivery.actor) in {*delivery.opened_by, *delivery.holders}
-            function = "custodian" if is_custodian else "brought the file"
+            function = "custodian" if is_custodian else "delivered a file"
             part = _part(delivery.actor, function, did, delivery.accepted.at_ms)
             parts.append(replace(part, signed=bool(delivery.keyid), page=delivery.page))
     for deviation in facts.deviations:

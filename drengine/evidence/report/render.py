@@ -30,11 +30,7 @@ from drengine.estate.recovery.outcome import Holds, Reached, Verdict, qualify_ve
 from drengine.estate.recovery.read_tasks import find_task
 from drengine.evidence import text as words
 from drengine.evidence.controls import supports_of
-from drengine.evidence.facts.accepted_risks import (
-    list_accepted_risks,
-    list_causes,
-    list_other_warnings,
-)
+from drengine.evidence.facts.accepted_risks import list_causes
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
@@ -66,6 +62,7 @@ from drengine.evidence.report.results import (
     results_of,
     work_of,
 )
+from drengine.evidence.report.risks import list_accepted_risks, list_other_warnings
 from drengine.evidence.report.summary import (
     assumptions_of,
     clock_text,

@@ -34,7 +34,7 @@ from drengine.evidence.facts.times import LAST_CHECK, LAST_CONSUMER, LAST_FAILOV
 from drengine.evidence.facts.types import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.evidence.protection_text import ComparisonRole, protection_sentence
-from drengine.evidence.report.outcome import details, headline
+from drengine.evidence.report.outcome import details, headline, outcome_lines
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -46,6 +46,7 @@ from drengine.evidence.report.results import (
     subject_of,
     verification_message,
 )
+from drengine.evidence.report.times import describe_downtime
 from drengine.evidence.text import cut, duration, join_names, minute
 from drengine.runbook.command_output import without_output
 
@@ -116,8 +117,8 @@ def _summary_sentences(facts: EvidenceFacts, later: RecoveryAftermath | None) ->
         yield protection_sentence(facts.protection, later.role if later else ComparisonRole.BEGINS)
         yield from details(facts)
     elif facts.verdict in _RECOVERED:
-        yield _recovery_sentence(facts, source if not lost_hsm else "", target or "a new HSM")
-        yield _service_sentence(facts)
+        yield f"{describe_recovery(facts, is_source_named=bool(lost_hsm))}."
+        yield describe_service(facts)
         yield from details(facts)
         if not _took_over(facts):
             yield from _backup_sentences(facts.rpo)
@@ -170,6 +171,30 @@ def _non_recovery_sentences(facts: EvidenceFacts) -> Iterator[str]:
         yield "The last command has no check."
     else:
         yield f"Last read back: {without_output(own_results[-1].text)}."
+
+
+def describe_ending(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield when and how a run ended that has no recovery to describe."""
+    if facts.finished is None:
+        yield f"The run is {facts.status} and has not ended."
+    elif facts.status in _ABANDONED:
+        yield f"It ended on {minute(facts.finished.at_ms)}. {_why_ended(facts)}"
+    elif facts.verdict not in _FINISHED:
+        yield f"It ended on {minute(facts.finished.at_ms)}, and didn't meet all of its criteria."
+    elif not (facts.failovers or facts.protector_switches):
+        yield f"It finished on {minute(facts.finished.at_ms)}."
+
+
+def describe_result(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield what a run outside an HSM's incident has achieved, for the lines below its story."""
+    if facts.run_class == "tabletop":
+        yield from () if facts.is_talk else _tabletop_sentences(facts)
+        return
+    yield from outcome_lines(facts)
+    yield describe_downtime(facts)
+    if facts.verdict in _FINISHED and _has_step(facts, "standby.mark"):
+        yield from _non_recovery_sentences(facts)
+    yield purged_of(facts)
 
 
 def _why_ended(facts: EvidenceFacts) -> str:
@@ -286,45 +311,51 @@ def _opening_sentence(facts: EvidenceFacts, lost: str) -> str:
     return f"The Managed HSM {lost} was lost on {minute(facts.incident.at_ms)}."
 
 
-def _recovery_sentence(facts: EvidenceFacts, source: str, target: str) -> str:
-    """Return the sentence on how the HSM was recovered, judging by the actions of the run.
+def find_diagnosis(facts: EvidenceFacts) -> str:
+    """Return what a repair found before it changed anything; empty for any other run."""
+    in_vault = verification_message(facts, "keyvault.diagnose")
+    is_other_recovery = _has_step(facts, "hsm.recover_deleted") or _has_step(facts, "hsm.restore")
+    return in_vault or ("" if is_other_recovery else verification_message(facts, "sql.key_access"))
 
-    `source` is empty if the summary has named it already.
-    """
+
+def describe_recovery(facts: EvidenceFacts, *, is_source_named: bool = False) -> str:
+    """Return how the HSM was recovered, judging by the run's actions, without a full stop."""
+    source = "" if is_source_named else text(facts.inputs.get("source_hsm"))
+    target = text(facts.inputs.get("target_hsm")) or "a new HSM"
     content = _content_clause(facts)
     old_hsm = text(facts.inputs.get("source_hsm")) or "another HSM"
     if _has_step(facts, "hsm.recover_deleted"):
-        return f"The Managed HSM {target} is back{content}."
+        return f"The Managed HSM {target} is back{content}"
     if _has_done(facts, "living.restore"):
-        return f"{target} went back to its own earlier backup{content}."
+        return f"{target} went back to its own earlier backup{content}"
     if _uses_existing_hsm(facts):
-        return f"The Managed HSM {target} lives on{content}."
+        return f"The Managed HSM {target} lives on{content}"
     # This action claims the original HSM in a failback.
     if _has_done(facts, "hsm.claim"):
-        return f"The keys returned to the Managed HSM {target}{content}."
+        return f"The keys returned to the Managed HSM {target}{content}"
     if cause := verification_message(facts, "keyvault.diagnose"):
         return (
             f"Found before anything was changed: {cut(cause, _MAX_CAUSE_LENGTH)}. The consumers use"
-            f" their keys in the vault {facts.inputs['target_vault']} again."
+            f" their keys in the vault {facts.inputs['target_vault']} again"
         )
     # The run diagnosed and repaired the access to a key of an HSM that wasn't lost.
     if cause := verification_message(facts, "sql.key_access"):
         return (
             f"Found before anything was changed: {cut(cause, _MAX_CAUSE_LENGTH)}. The instances use"
-            f" the key of {target} again."
+            f" the key of {target} again"
         )
     if _took_over(facts):
-        return f"Its standby {target} took over{content}."
+        return f"Its standby {target} took over{content}"
     if facts.databases and not content:
-        return f"Its databases use {target} now."  # this run made no HSM
+        return f"Its databases use {target} now"  # this run made no HSM
     if _has_step(facts, "proof.consumer") and not _has_step(facts, "hsm.create"):
         remark = ", which was still there," if any(_old_hsm_limit(facts)) else ""
-        return f"Consumers of the keys of {old_hsm}{remark} were pointed at {target}."
+        return f"Consumers of the keys of {old_hsm}{remark} were pointed at {target}"
     if not _has_step(facts, "hsm.restore"):
-        return f"The Managed HSM {target} is in service{content}."
+        return f"The Managed HSM {target} is in service{content}"
     where = f" in {facts.inputs['location']}" if facts.inputs.get("location") else ""
     subject = f"The Managed HSM {source}" if source else "It"
-    return f"{subject} was rebuilt as {target}{where}{content}."
+    return f"{subject} was rebuilt as {target}{where}{content}"
 
 
 def _uses_existing_hsm(facts: EvidenceFacts) -> bool:
@@ -394,7 +425,7 @@ def _content_clause(facts: EvidenceFacts) -> str:
     return f" with {' and '.join(parts)}" if parts else ""
 
 
-def _service_sentence(facts: EvidenceFacts) -> str:
+def describe_service(facts: EvidenceFacts) -> str:
     """Return the sentence on when service was restored, and how that compares with the RTO."""
     rto = facts.rto
     if rto.to_ms is None or rto.actual_ms is None:

@@ -1,4 +1,4 @@
-"""Collect the one-page record of a test or incident. `templates/report/record.html.j2` lays it out.
+"""Collect the record of an incident or planned work. `templates/report/record.html.j2` lays it out.
 
 The record is outside the sealed bundles, because sign-offs and corrective actions come later.
 """
@@ -22,21 +22,22 @@ from drengine.evidence.corrective_actions_store import (
     read_actions_document,
     read_details,
 )
-from drengine.evidence.facts.accepted_risks import (
-    AcceptedRisk,
-    list_accepted_risks,
-    list_causes,
-    list_other_warnings,
-)
+from drengine.evidence.facts.accepted_risks import AcceptedRisk
 from drengine.evidence.facts.corrective_actions import FollowUp, follow_up_of
 from drengine.evidence.facts.deviations import LEVELS, REGION_LOST
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.record_fields import RECORD_FIELDS
+from drengine.evidence.report.incident_summary import IncidentAccount, summarize_incident
 from drengine.evidence.report.people import HOLDS_SHARE, people_of
+from drengine.evidence.report.risks import group_by_risk, list_accepted_risks, list_other_warnings
+from drengine.evidence.report.scope import DoneStep, Scope, find_scope, list_done_steps
+from drengine.evidence.report.story import describe_causes, tell_story
 from drengine.evidence.report.summary import (
     Happening,
     describe_failed_reads,
+    describe_result,
     happenings_of,
+    titles_of,
     uncounted_remarks,
 )
 from drengine.host.home import Home
@@ -94,6 +95,41 @@ class AuditRecord:
     is_drill: bool = False
 
     @property
+    def account(self) -> IncidentAccount:
+        """The loss and the times, over all runs."""
+        return summarize_incident(self.runs)
+
+    @property
+    def story(self) -> list[str]:
+        """What happened, in a few sentences."""
+        return tell_story(self.account)
+
+    @property
+    def result_lines(self) -> list[str]:
+        """The counts and losses of a run that belongs to no HSM's incident."""
+        return [*filter(None, describe_result(self.runs[0]))]
+
+    @property
+    def scope(self) -> Scope:
+        """The resources that the runs have changed or checked."""
+        return find_scope(self.runs)
+
+    @property
+    def done_steps(self) -> list[DoneStep]:
+        """What the runs did, and when."""
+        return list_done_steps(self.runs)
+
+    @property
+    def step_titles(self) -> dict[tuple[str, str], str]:
+        """Each run and step id -> the step's title."""
+        return {step: title for facts in self.runs for step, title in titles_of(facts).items()}
+
+    @property
+    def approvers_by_risk(self) -> dict[str, list[str]]:
+        """Each accepted risk -> who accepted it."""
+        return group_by_risk(self.accepted_risks)
+
+    @property
     def deviations(self) -> list[Happening]:
         """The deviations that the runs' own reports list, the most severe first.
 
@@ -119,12 +155,12 @@ class AuditRecord:
 
     @property
     def causes(self) -> list[str]:
-        """What kept consumers from their key, as the approvers were shown."""
-        return list_causes(*self.runs)
+        """What kept consumers from their key, and who made the change if that is known."""
+        return describe_causes(self.account, self.runs)
 
     @property
     def other_warnings(self) -> list[str]:
-        """The warnings of approved requests that nobody is known to have accepted."""
+        """The warnings of approved requests that were meant only for the operator."""
         return list_other_warnings(*self.runs)
 
     @property

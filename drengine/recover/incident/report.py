@@ -14,14 +14,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from drengine.common.canonical_json import sha256_hex
-from drengine.common.errors import InputError, JournalDamaged, UsageError
+from drengine.common.errors import InputError, JournalDamaged
 from drengine.common.files import UNFINISHED, read_bounded, replace_file, whole_file
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.engine.core.commands import StopReason
 from drengine.engine.journal.locks import waiting_lock
 from drengine.engine.journal.store import JournalStore
-from drengine.estate.recovery.purpose import PROVES_VAULT, actions_of
 from drengine.evidence.bundle.folder import read_sources, write_evidence, write_files
 from drengine.evidence.bundle.incident import CONTENTS, PAGE, IncidentContents, RunEvidence
 from drengine.evidence.bundle.layout import (
@@ -78,13 +77,12 @@ class WrittenReport(NamedTuple):
 def report_incident(
     task_list: TaskList, run_name: str, details: Mapping[str, object]
 ) -> WrittenReport:
-    """Write the report of a run's incident; for an exercise or a vault's repair, its record.
+    """Write the report of a run's incident; for a run without one, its record.
 
     Parameters:
         details: what is added to the record first.
 
     Raises:
-        UsageError: the run is no exercise, and belongs to no incident.
         InputError: the name matches no run or several, the kit's copy of the run can't be read, or
             the folder can't be written.
     """
@@ -100,11 +98,10 @@ def report_incident(
 
 
 def _find_main_run(index: Index, run_name: str, reporter: Reporter) -> RunId:
-    """Return the incident or exercise that `run_name` selects: an id, its beginning, or `LATEST`.
+    """Return the incident or run that `run_name` selects: an id, its beginning, or `LATEST`.
 
     Raises:
         InputError: the name matches no run or several, or a run whose copy can't be read.
-        UsageError: the run is no exercise, and belongs to no incident.
     """
     if run_name == LATEST and index.incidents:
         return _choose_latest(index.incidents, reporter).id
@@ -116,13 +113,7 @@ def _find_main_run(index: Index, run_name: str, reporter: Reporter) -> RunId:
     run = find_run(index.store, run_name)
     if incident := index.incident_of(run):
         return incident.id
-    is_exercise = index.store.first_record(run).get("class") in (RunClass.DRILL, RunClass.TABLETOP)
-    if is_exercise or PROVES_VAULT in actions_of(index.store.first_record(root_of(run))):
-        return root_of(run)
-    raise UsageError(
-        f"run {run} belongs to no known incident, so --out is needed",
-        hint=command("For the run's own report: drengine report {} --out FOLDER", run),
-    )
+    return root_of(run)
 
 
 def _choose_latest(incidents: Sequence[Incident], reporter: Reporter) -> Incident:

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import replace
+
 from drengine.common.times import instant_ms, utc_text
-from drengine.engine.state.notes import BY_PROBE, BY_RECOVER, FoundLoss
+from drengine.engine.state.notes import BY_PROBE, BY_RECOVER, FoundLoss, LossCause
+from drengine.estate.access.chain import Diagnosis
+from drengine.estate.resource_change import ResourceChange
 from drengine.recover.planner.options import LostHsm
 
 
@@ -31,3 +36,15 @@ def describe_found_loss(lost: LostHsm, started_ms: int, probe_ms: int | None) ->
         noticed_at=utc_text(noticed_ms),
         noticed_by=noticed_by,
     )
+
+
+def add_causes(
+    loss: FoundLoss, diagnosis: Diagnosis, changes: Mapping[str, ResourceChange]
+) -> FoundLoss:
+    """Add the causes that the first screen shows, each with the last change of its resource."""
+    causes = []
+    for cause in diagnosis.causes:
+        names = tuple(consumer.name for consumer in cause.consumers)
+        change = changes.get(cause.resource) or ResourceChange("", "", is_deletion=False)
+        causes.append(LossCause(cause.problem, names, change.at, change.by, change.is_deletion))
+    return replace(loss, causes=tuple(causes))

@@ -75,6 +75,13 @@ class GateBackup(TypedDict):
     newer: int
 
 
+class GateCheck(TypedDict):
+    """When a check of failover groups has passed, and whether that was after their failover."""
+
+    at: str
+    is_after_failover: bool
+
+
 class GateOverview(TypedDict):
     """The top of an approver's screen. Times are UTC text, and an unknown text is empty.
 
@@ -86,6 +93,8 @@ class GateOverview(TypedDict):
         missing_keys: only at a run's first gate: the known key versions that it won't restore.
         uses_open_hsm: only at a run's first gate: its standby, or the HSM that it undeletes, has
             no firewall.
+        is_planned_change: only for such a plan; see `Plan.is_planned_change`.
+        checked: only if the last step before the gate has checked failover groups.
     """
 
     run_title: str
@@ -102,6 +111,8 @@ class GateOverview(TypedDict):
     opens_hsm: NotRequired[bool]
     missing_keys: NotRequired[str]
     uses_open_hsm: NotRequired[bool]
+    is_planned_change: NotRequired[bool]
+    checked: NotRequired[GateCheck]
 
 
 class GateContext(TypedDict, total=False):

@@ -17,6 +17,7 @@ from drengine.runbook.types.plan_summary import PlanSummary
 from drengine.runbook.types.runbook import Runbook, RunClass, Step
 
 PLAN_SCHEMA = "drengine/plan/v1"
+PLANNED_CHANGE = "planned change"
 
 
 class RecordedCloud(TypedDict):
@@ -260,6 +261,21 @@ class Plan:
     def digest(self) -> str:
         """SHA-256 over the canonical form of everything in the plan."""
         return digest(self._body())
+
+    @property
+    def is_planned_change(self) -> bool:
+        """Whether the class is `incident` only because the run changes production for real.
+
+        Such a run recovers nothing, and neither responds to an incident nor follows one up.
+        """
+        has_incident = "incident_at" in self.root.inputs or "recovery" in self.root.discovery
+        recovers = self.summary.get("recovers") is not False
+        return self.run_class is RunClass.INCIDENT and not (recovers or has_incident)
+
+    @property
+    def class_label(self) -> str:
+        """What people are shown as the class. Files and JSON keep `run_class`."""
+        return PLANNED_CHANGE if self.is_planned_change else str(self.run_class)
 
     @property
     def run_id(self) -> RunId:

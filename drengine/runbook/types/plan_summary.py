@@ -63,7 +63,7 @@ class RequestSummary(TypedDict, total=False):
     kit: PlannedKit
     unsigned: list[PlannedMark]
     ways: list[ComparedOption]
-    loss: dict[str, str]
+    loss: dict[str, Any]
     missing_keys: list[dict[str, Any]]
     later_keys: list[dict[str, Any]]
     planned_by: str

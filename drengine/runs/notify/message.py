@@ -257,7 +257,7 @@ def _run_message(news: News, kind: str, points: Sequence[Point], reminder: int) 
 def _run_title(view: RunView, hsm: str, kind: str, points: Sequence[Point], reminder: int) -> str:
     """Return a message's title: the run's class, id and HSM, and its one point or their number."""
     root = view.root
-    run_class = f"LAB-{root.run_class}" if view.lab else str(root.run_class)
+    run_class = f"LAB-{view.class_label}" if view.lab else view.class_label
     hsm_suffix = f" ({hsm})" if hsm else ""
     subject = points[0].text if len(points) == 1 else f"{len(points)} {_PLURAL_TITLES[kind]}"
     if kind == "failed" and view.stopped_verdict:

@@ -147,7 +147,7 @@ def _commands_after_finish(view: RunView) -> Iterator[NextCommand]:
     if purpose_of(view.root.first_record) is Purpose.CHECK:
         yield next_command("drengine ready", why="what the check found")
     yield from _report_commands(view)
-    if view.is_sealed:
+    if view.is_sealed or _is_planned_work(view):  # `report --package` seals it
         return
     why = "signs the evidence"
     key = []
@@ -159,6 +159,14 @@ def _commands_after_finish(view: RunView) -> Iterator[NextCommand]:
     yield next_command("drengine evidence seal {} {} --out {}", run, key, out, why=why)
 
 
+def _is_planned_work(view: RunView) -> bool:
+    """Whether people have started the run as a change, or as a test that recovers nothing."""
+    if view.plan is None or view.protection is not None:
+        return False
+    is_test = view.root.run_class is RunClass.DRILL and view.plan.summary.get("recovers") is False
+    return is_test or view.plan.is_planned_change
+
+
 def _repairs_vault(view: RunView) -> bool:
     return PROVES_VAULT in actions_of(view.root.first_record)
 
@@ -166,10 +174,11 @@ def _repairs_vault(view: RunView) -> bool:
 def _report_commands(view: RunView, why: str = "") -> Iterator[NextCommand]:
     """Yield the command that writes the run's report, unless its evidence is sealed.
 
-    For a practice, a rehearsal or a vault's repair, it is the command that also writes the record.
+    For an exercise, a vault's repair or planned work, that command also writes the record.
     """
     run, root = view.root_run, view.root
-    if _repairs_vault(view) or (has_temporary_hsm(root) and root.run_class is RunClass.DRILL):
+    is_exercise = has_temporary_hsm(root) and root.run_class is RunClass.DRILL
+    if is_exercise or _repairs_vault(view) or _is_planned_work(view):
         why = why or "for an auditor, add --package FILE.zip"
         yield next_command("drengine report {}", run, why=why)
     elif not view.is_sealed:  # a sealed bundle contains the report

@@ -201,7 +201,7 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
     `verdict_of` returns None for them.
     """
     from drengine.evidence.facts.missed_objectives import missed_objectives_of  # noqa: PLC0415 - only at the end
-    from drengine.evidence.report import outcome  # noqa: PLC0415 - only at the end
+    from drengine.evidence.report import outcome, story  # noqa: PLC0415 - only at the end
 
     facts = read_facts(store, view.root.run, view.states)
     is_met = facts.verdict in {Verdict.RECOVERED, Verdict.FINISHED}
@@ -236,6 +236,7 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
         outcome=(
             *outcome.count_lines(outcome.key_count_of(facts)),
             *listeners,
+            *map(one_line, () if facts.incident else story.describe_planned_changes(facts)),
             *map(one_line, at_end),  # names and unchecked scopes come from outside
             *([judgement.downtime] if judgement.downtime and not is_follow_up else ()),
         ),

@@ -492,6 +492,11 @@ class RunView:
         return step_state is not None and step_state.status.is_waiting and not is_over
 
     @property
+    def class_label(self) -> str:
+        """What people are shown as the run's class."""
+        return self.plan.class_label if self.plan else str(self.root.run_class)
+
+    @property
     def lab(self) -> bool:
         """Whether the run acts in a lab."""
         return bool(self.root.first_record["cloud"]["lab"])

@@ -58,7 +58,7 @@ class SimVaults:
         }
         self.granted: dict[tuple[str, str], int] = {}
 
-    async def all(self) -> list[Vault]:
+    async def all(self, _subscription: str = "") -> list[Vault]:
         await self._cloud.read("vaults.all")
         return list(VAULTS)
 

@@ -79,8 +79,14 @@ class Pair:
     copied: list[str] = field(default_factory=list)
     refusal: AzureError | None = None
 
-    async def all(self) -> tuple[Vault, ...]:
+    async def all(self, _: str = "") -> tuple[Vault, ...]:
         return self.vaults_there
+
+    async def subscriptions(self) -> list[str]:
+        return ["workloads", "security"]
+
+    async def get(self, instance: str) -> Instance:
+        return next(member for member in await Pair.instances(self) if member.id == instance)
 
     async def versions(self, vault: Vault, name: str) -> list[KeyVersion]:
         found = self.first if vault.name == WEST.name else self.second
@@ -138,7 +144,7 @@ class Pair:
 def context(
     world: Pair, *, new_key: str = "", role: str = "Secondary", chosen: Any = None, **more: Any
 ) -> StepContext:
-    ports = SimpleNamespace(vaults=world, sql=world, subscription=world)
+    ports = SimpleNamespace(vaults=world, sql=world, subscription=world, consumers=world)
     given = {"first_vault": "kv-we", "second_vault": "kv-ne", "failover_group": "fog"}
     bare = fake_reads.context(ports, values={**given, "new_key": new_key, **(chosen or {})})
     pair = asyncio.run(REGISTRY.discoverers["keyvault.pair"](bare))
@@ -301,8 +307,37 @@ def test_another_teams_failover_groups_that_cannot_be_listed_do_not_stop_the_pla
     assert [member["name"] for member in members] == ["mi-a", "mi-b"]
 
 
-def test_a_plan_needs_two_vaults_of_this_subscription_and_a_group_that_uses_one():
-    with pytest.raises(InputError, match="no vault kv-ne in this subscription"):
+class Apart(Pair):
+    """Neither the vaults nor the instances are in the session's subscription."""
+
+    async def all(self, subscription: str = "") -> tuple[Vault, ...]:
+        in_security = (
+            replace(vault, id=f"/subscriptions/security{vault.id}") for vault in self.vaults_there
+        )
+        return tuple(in_security) if subscription == "security" else ()
+
+    async def instances(self, subscription: str = "") -> list[Instance]:
+        if subscription == "security":
+            raise NotAuthorized("answered 403", status=403)
+        return await super().instances() if subscription == "workloads" else []
+
+
+def test_the_vaults_and_the_group_are_found_in_other_subscriptions():
+    pair = context(Apart()).plan["pair"]
+    assert [member["name"] for member in pair["group"]["members"]] == ["mi-a", "mi-b"]
+    assert pair["second"]["id"] == "/subscriptions/security/vaults/kv-ne"
+    assert isinstance(look("keyvault.copy_keys", Apart()), Absent)
+
+
+def test_a_group_that_may_be_in_an_unread_subscription_is_not_called_absent():
+    with pytest.raises(NotAuthorized):
+        context(Apart(), chosen={"failover_group": "other"})
+
+
+def test_a_plan_needs_two_vaults_of_one_subscription_and_a_group_that_uses_one():
+    with pytest.raises(InputError, match="no vault kv-we in the readable subscriptions"):
+        context(Pair(vaults_there=(NORTH,)))
+    with pytest.raises(InputError, match="no vault kv-ne in the subscription of kv-we"):
         context(Pair(vaults_there=(WEST,)))
     on_hsm = dict.fromkeys(("/mi-a", "/mi-b"), f"https://h.managedhsm.azure.net/keys/k/{V1}")
     with pytest.raises(InputError, match="neither in kv-we nor in kv-ne") as refused:

@@ -68,23 +68,25 @@ def test_only_the_chosen_objective_is_credited_to_the_company(begin, record_of):
 
 
 @pytest.mark.parametrize(
-    ("rule", "message", "is_approved", "is_risk"),
+    ("rule", "message", "is_approved", "is_risk", "is_deviation"),
     [
-        ("name-available", "it gets the old name", True, True),
-        ("name-available", "it gets the old name", False, False),
-        ("CEREMONY", "there was no witness", True, False),
-        ("T02", "2 databases are past the auto-heal window", True, False),
+        ("name-available", "It gets the old name", True, True, False),
+        ("name-available", "It gets the old name", False, False, True),
+        ("CEREMONY", "There was no witness", True, True, True),
+        ("T02", "2 databases are past the auto-heal window", True, False, True),
     ],
 )
-def test_a_warning_is_a_risk_or_a_deviation(begin, record_of, rule, message, is_approved, is_risk):
+def test_an_approval_accepts_a_risk_but_excuses_no_outage_or_faulty_ceremony(
+    begin, record_of, rule, message, is_approved, is_risk, is_deviation
+):
     warnings = [finding(rule, message, "warn")]
     story = begin().reads("preflight").ask("approve-create", findings=warnings)
     if is_approved:
         story.approve("approve-create").passed("approve-create")
         story.does("create-hsm", findings=warnings)
     record = record_of(story)
-    assert [deviation.told for deviation in record.deviations] == ([] if is_risk else [message])
-    assert (f"{message} (accepted by alice)" in text_of(record)) is is_risk
+    assert [deviation.told for deviation in record.deviations] == [message] * is_deviation
+    assert (f"{message}. (accepted by alice)" in text_of(record)) is is_risk
 
 
 def test_the_cause_of_an_outage_is_neither_a_risk_nor_a_deviation(begin, record_of):
@@ -135,14 +137,15 @@ def test_the_facts_are_laid_out_as_by_earlier_releases(begin, record_of):
     assert facts_bytes(facts) == f"{text}\n".encode()
 
 
-def test_a_warning_that_an_approval_screen_may_omit_is_not_called_accepted(begin, record_of):
+@pytest.mark.parametrize(("cause", "count"), [("unknown-failover", 1), ("pipelines", 0)])
+def test_only_a_warning_that_approvers_see_is_called_accepted(begin, record_of, cause, count):
     warning = finding("earlier-failover", "fog is unread", "warn")
-    warning["facts"] = {"warning_cause": "unknown-failover"}
+    warning["facts"] = {"warning_cause": cause}
     story = begin().reads("preflight").ask("approve-create", findings=[warning])
     story.approve("approve-create").passed("approve-create")
     record = record_of(story)
-    assert (record.accepted_risks, record.deviations) == ([], [])
-    assert "Other warnings fog is unread" in text_of(record)
+    assert (len(record.accepted_risks), len(record.other_warnings)) == (count, 1 - count)
+    assert record.deviations == []
 
 
 @pytest.mark.parametrize(("ending", "count"), [("", 0), (", past the auto-heal window", 1)])

@@ -73,7 +73,7 @@ def test_the_repair_of_a_vault_has_a_record_and_a_package(incident_home, monkeyp
     run = incident_home.estate.finish(repair.reads("prove")).run
     assert "--package" in incident_home.command("status", run)
     record = (incident_home.folder(run) / "record.html").read_text()
-    assert ("Vault kv" in record, "Managed HSM" in record) == (True, False)
+    assert ("vault kv" in record, "Managed HSM" in record) == (True, False)
     monkeypatch.setattr("drengine.cli.evidence.write_package.why_no_pdf", lambda: "it is slow")
     monkeypatch.setenv("PASSPHRASE", "correct horse battery")
     key = ("ada.key", "--passphrase", "env:PASSPHRASE")

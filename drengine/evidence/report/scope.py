@@ -1,0 +1,110 @@
+"""Name the resources that runs have changed or checked, and the steps that did it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from drengine.common.json_values import text
+from drengine.estate.consumers.kinds import KINDS, MANAGED_INSTANCE
+from drengine.evidence.facts.changes import HSM, VAULT, list_changed_resources
+from drengine.evidence.facts.types import EvidenceFacts, ResourceFacts, StepFacts
+from drengine.evidence.report.results import left_out, recovers
+from drengine.evidence.text import MOST_NAMES, join_names
+from drengine.runbook.types.catalogue import WORK_ACTION
+
+_FAILOVER_GROUP: Final = "microsoft.sql/instancefailovergroups"
+_NOUNS: Final = {
+    HSM: ("Managed HSM", "Managed HSMs"),
+    VAULT: ("vault", "vaults"),
+    _FAILOVER_GROUP: ("failover group", "failover groups"),
+    MANAGED_INSTANCE: ("managed instance", "managed instances"),
+    "microsoft.network/privateendpoints": ("private endpoint", "private endpoints"),
+}
+_STORE_INPUTS: Final = {"hsm": HSM, "standby_hsm": HSM, "target_hsm": HSM, "target_vault": VAULT}
+
+
+class Scope(NamedTuple):
+    """The resources of a record, as phrases such as `vaults kv-a and kv-b`."""
+
+    changed: Sequence[str]
+    checked: Sequence[str]
+    subscriptions: Sequence[str]
+
+
+class DoneStep(NamedTuple):
+    """A step that has ended, with the instances or groups that it was done for."""
+
+    at_ms: int
+    title: str
+    subjects: Sequence[str]
+
+
+def find_scope(runs: Sequence[EvidenceFacts]) -> Scope:
+    """Return what the runs have changed, what else they have checked, and where that is."""
+    requests = [request for facts in runs for step in facts.steps for request in step.requests]
+    changed = list(list_changed_resources(requests))
+    known = [resource for facts in runs for resource in _list_read_resources(facts)]
+    changed_keys = {(resource.type, resource.name.lower()) for resource in changed}
+    checked = (read for read in known if (read.type, read.name.lower()) not in changed_keys)
+    subscriptions = {resource.subscription for resource in (*changed, *known)} - {""}
+    return Scope(_name_by_type(changed), _name_by_type(checked), sorted(subscriptions))
+
+
+def _list_read_resources(facts: EvidenceFacts) -> Iterator[ResourceFacts]:
+    if facts.is_talk:
+        return
+    for name, store_type in _STORE_INPUTS.items():
+        is_created_by_run = name == "target_hsm" and "hsm.create" in _list_actions(facts)
+        if text(facts.inputs.get(name)) and not is_created_by_run:
+            yield ResourceFacts(store_type, text(facts.inputs[name]))
+    unreached = (*left_out(facts), *facts.recovery_times.written_off)
+    unreached += tuple(move.from_instance for move in facts.failovers if move.is_forced)
+    excluded = {name.lower() for name in unreached}
+    yield from (planned for planned in facts.resources if planned.name.lower() not in excluded)
+    yield from (ResourceFacts(MANAGED_INSTANCE, row.instance) for row in facts.databases)
+    yield from (ResourceFacts(_FAILOVER_GROUP, failover.group) for failover in facts.failovers)
+
+
+def _list_actions(facts: EvidenceFacts) -> set[str]:
+    return {step.action for step in facts.steps}
+
+
+def _name_by_type(resources: Iterable[ResourceFacts]) -> list[str]:
+    names_by_type: dict[str, dict[str, str]] = {}
+    for resource in resources:
+        names_by_type.setdefault(resource.type, {}).setdefault(resource.name.lower(), resource.name)
+    return [_name_all(kind, sorted(names.values())) for kind, names in names_by_type.items()]
+
+
+def _name_all(resource_type: str, names: Sequence[str]) -> str:
+    singular, plural = _NOUNS.get(resource_type, (resource_type, resource_type))
+    if kind := KINDS.get(resource_type):
+        singular, plural = _NOUNS.get(resource_type, (kind.singular, kind.title))
+    if len(names) > MOST_NAMES:
+        return f"{len(names)} {plural} ({join_names(names)})"
+    return f"{plural if names[1:] else singular} {join_names(names)}"
+
+
+def list_done_steps(runs: Sequence[EvidenceFacts]) -> list[DoneStep]:
+    """Return the steps that changed something, in order; of planned work, also its checks.
+
+    A step that the children of one fan-out have repeated is listed once, with its last end.
+    """
+    has_checks = not recovers(runs[0]) and not runs[0].is_talk
+    ends: dict[tuple[str, str, str], list[tuple[int, str]]] = {}
+    for run in (run for facts in runs for run in facts.runs):
+        for step in run.steps:
+            if step.ended and _is_done(step) and (step.sends or has_checks):
+                place = (run.parent_step, step.id, step.title or step.id)
+                ends.setdefault(place, []).append((step.ended.at_ms, run.item))
+    done = (
+        DoneStep(max(times)[0], title, sorted({item for _, item in times} - {"", parent_step}))
+        for (parent_step, _, title), times in ends.items()
+    )
+    return sorted(done, key=lambda step: step.at_ms)
+
+
+def _is_done(step: StepFacts) -> bool:
+    is_action = step.kind == "action" and step.action != WORK_ACTION
+    return is_action and step.status == "succeeded" and not (step.undone or step.not_needed)

@@ -1,0 +1,188 @@
+"""Say in two or three sentences what happened, with names and times. Every record begins so."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from drengine.common.json_values import count, mapping, objects, text
+from drengine.common.times import instant_ms
+from drengine.engine.state.notes import FoundLoss, LossCause
+from drengine.estate.recovery.outcome import Verdict
+from drengine.evidence.facts.accepted_risks import list_causes
+from drengine.evidence.facts.json_fields import person
+from drengine.evidence.facts.types import EvidenceFacts, FailoverFacts
+from drengine.evidence.report.incident_summary import IncidentAccount
+from drengine.evidence.report.results import gate_facts_of, recovers, subject_of
+from drengine.evidence.report.summary import (
+    describe_ending,
+    describe_recovery,
+    describe_service,
+    find_diagnosis,
+)
+from drengine.evidence.text import duration, duration_at_most, join_names, minute, second
+
+_RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
+_WATCHES: Final = ("sqlmi.prove_failover", "keyvault.prove_databases")
+
+
+def tell_story(account: IncidentAccount) -> list[str]:
+    """Return what was lost or planned, what was done about it, and how that ended."""
+    facts = account.recovery
+    if facts.is_talk:
+        return [_describe_run(facts), "Nothing was sent, recovered or measured."]
+    if not facts.incident:
+        return _tell_planned_work(facts)
+    loss = _describe_loss(account)
+    failovers = describe_failovers(facts)
+    if facts.verdict not in _RECOVERED:
+        return [loss, _describe_run(facts), *failovers, *describe_ending(facts)]
+    if not failovers:
+        return [loss, _describe_remedy(facts), describe_service(facts)]
+    has_rebuilt = any(step.action == "hsm.restore" and step.sends for step in facts.steps)
+    rebuild = [_describe_remedy(facts)] if has_rebuilt else []
+    return [loss, *rebuild, *failovers]
+
+
+def _tell_planned_work(facts: EvidenceFacts) -> list[str]:
+    """Return the story of a run without an incident, such as a test, a rotation or a rehearsal."""
+    changes = describe_planned_changes(facts)
+    if facts.failovers and facts.verdict is Verdict.FINISHED:
+        return changes
+    if facts.verdict in _RECOVERED:
+        return [_describe_run(facts), f"{describe_recovery(facts)}.", describe_service(facts)]
+    return [_describe_run(facts), *changes, *describe_ending(facts)]
+
+
+def describe_planned_changes(facts: EvidenceFacts) -> list[str]:
+    """Return the failovers and the new protectors of planned work, and how long it watched them."""
+    changes = [*describe_failovers(facts), *_describe_switches(facts)]
+    watches = [step for step in facts.steps if step.action in _WATCHES and step.status != "skipped"]
+    is_watched = watches and all(step.status == "succeeded" for step in watches)
+    soak_ms = count(facts.inputs.get("soak"))
+    if changes and is_watched and facts.databases and facts.verdict is Verdict.FINISHED:
+        after = "After each failover" if watches[1:] else "Afterwards"
+        names = join_names(sorted({database.name for database in facts.databases}))
+        watched = f" at the end of a watch of {duration(soak_ms)}" if soak_ms else ""
+        changes.append(f"{after}, the databases ({names}) were online{watched}.")
+    return changes
+
+
+def _describe_run(facts: EvidenceFacts) -> str:
+    verb = "led a walk through" if facts.is_talk else "started"
+    subject = subject_of(facts)
+    about = f" ({subject})" if subject and not facts.incident else ""
+    start = f"On {minute(facts.created.at_ms)}, {person(facts.initiator)}"
+    return f"{start} {verb} “{facts.title}”{about}."
+
+
+def _describe_loss(account: IncidentAccount) -> str:
+    facts, loss, times = account.recovery, account.loss, account.times
+    when = f"{'on' if times.is_start_known else 'no later than'} {minute(times.start_ms)}"
+    if facts.lost_region:
+        return f"The Azure region {facts.lost_region} was lost {when}, according to the operator."
+    if forced := [failover.from_instance for failover in facts.failovers if failover.is_forced]:
+        return f"{join_names(forced)} stopped responding {when}, according to the operator."
+    store = _name_store(facts, loss)
+    if loss.deleted_ms is not None:
+        by = f" by {loss.deleted_by}" if loss.deleted_by else ""
+        return f"The {store} was deleted on {minute(loss.deleted_ms)}{by}."
+    if consumers := sorted({name for cause in loss.causes for name in cause.consumers}):
+        return f"{join_names(consumers)} lost access to the {store} {when}."
+    if find_diagnosis(facts):
+        return f"Consumers lost access to the {store} {when}."
+    return f"The incident of the {store} began {when}."
+
+
+def _name_store(facts: EvidenceFacts, loss: FoundLoss) -> str:
+    if vault := text(facts.inputs.get("target_vault")):
+        return f"vault {vault}"
+    return f"Managed HSM {loss.hsm or text(facts.inputs.get('target_hsm'))}".strip()
+
+
+def _describe_remedy(facts: EvidenceFacts) -> str:
+    """Return how the keys came back. The cause of a repair has its own place in the record."""
+    began = f"{person(facts.initiator)} started the recovery on {minute(facts.created.at_ms)}"
+    if not find_diagnosis(facts):
+        recovery = describe_recovery(facts, is_source_named=not facts.lost_region)
+        return f"{recovery}, after {began}."
+    restored = "The vault and the consumers' access were" if _is_undelete(facts) else "Access was"
+    return f"{restored} restored, after {began}."
+
+
+def _is_undelete(facts: EvidenceFacts) -> bool:
+    return "target_vault" in facts.inputs and facts.loss.deleted_ms is not None
+
+
+def describe_failovers(facts: EvidenceFacts) -> list[str]:
+    """Return a sentence for each set of groups that moved the same way, the earliest first."""
+    moves: dict[tuple[bool, object], list[FailoverFacts]] = {}
+    moved: set[str] = set()
+    for failover in sorted(facts.failovers, key=lambda failover: failover.began_ms):
+        is_back = failover.group in moved
+        moved.add(failover.group)
+        state = (failover.is_forced, failover.is_sent, failover.ended_ms is None)
+        direction = (failover.from_region, failover.to_region)
+        moves.setdefault((is_back, (direction, state)), []).append(failover)
+    return [_describe_move(alike, is_back=is_back) for (is_back, _), alike in moves.items()]
+
+
+def _describe_move(alike: Sequence[FailoverFacts], *, is_back: bool) -> str:
+    first = alike[0]
+    noun = "groups" if alike[1:] else "group"
+    groups = f"failover {noun} {join_names([failover.group for failover in alike])}"
+    source = f"{join_names([move.from_instance for move in alike])} in {first.from_region}"
+    target = f"{join_names([move.to_instance for move in alike])} in {first.to_region}"
+    if first.ended_ms is None:
+        when = second(first.began_ms)
+        return f"On {when}, the run tried to move the {groups} to {target}; that isn't confirmed."
+    if not first.is_sent:
+        when = second(first.ended_ms)
+        return f"On {when}, the {groups} already ran on {target}, so this run sent no failover."
+    verb = "failed back" if is_back else "failed over"
+    how = "forced, with possible data loss" if first.is_forced else "planned, without data loss"
+    took = duration_at_most(max(move.ended_ms or 0 for move in alike) - first.began_ms)
+    when = second(first.began_ms)
+    return f"On {when}, the {groups} {verb} from {source} to {target}, within {took} ({how})."
+
+
+def _describe_switches(facts: EvidenceFacts) -> Iterator[str]:
+    members = objects(mapping(gate_facts_of(facts).get("vault-pair")).get("instances"))
+    old_uris = {text(member.get("name")).lower(): text(member.get("protector")) for member in members}
+    clauses = []
+    for switch in facts.protector_switches:
+        old_uri = old_uris.get(switch.instance.lower())
+        old = f" from {_name_key(old_uri)}" if old_uri else ""
+        new = _name_key(switch.uri)
+        clauses.append(f"{switch.instance}{old} to {new} on {minute(switch.at_ms)}")
+    if clauses:
+        yield f"The run switched the TDE protector of {', and of '.join(clauses)}."
+
+
+def _name_key(uri: str) -> str:
+    """Return a key as `VAULT/KEY`."""
+    host, _, path = uri.removeprefix("https://").partition("/keys/")
+    return f"{host.partition('.')[0]}/{path.partition('/')[0]}"
+
+
+def describe_causes(account: IncidentAccount, runs: Sequence[EvidenceFacts]) -> list[str]:
+    """Return the causes of the first screen, with who made the change; else what the runs found."""
+    alike: dict[tuple[str, str], list[str]] = {}
+    for cause in account.loss.causes or account.recovery.loss.causes:
+        alike.setdefault((cause.problem, _describe_change(cause)), []).extend(cause.consumers)
+    causes = [
+        f"{join_names([*dict.fromkeys(names)]) if names else 'Found'}: {problem}.{change}"
+        for (problem, change), names in alike.items()
+    ]
+    diagnosis = find_diagnosis(account.recovery) if recovers(account.recovery) else ""
+    return causes or list_causes(*runs) or [*filter(None, [diagnosis])]
+
+
+def _describe_change(cause: LossCause) -> str:
+    changed_ms = instant_ms(cause.changed_at)
+    if changed_ms is None:
+        return ""
+    # The log doesn't say which property was written, so the last change may be another one.
+    verb = "deleted" if cause.is_deletion else "last changed"
+    by = f" by {cause.changed_by}" if cause.changed_by else ""
+    return f" Azure's activity log has the resource as {verb} on {minute(changed_ms)}{by}."
