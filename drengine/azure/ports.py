@@ -684,8 +684,10 @@ class Vaults(Protocol):
     async def recover_vault(self, vault: DeletedVault, tenant: str) -> None:
         """Recover a soft-deleted vault, with its keys, secrets, policies and firewall."""
 
-    async def add_policy(self, vault_id: str, principal: str) -> None:
-        """Read a principal's access policy, and add get, wrapKey and unwrapKey to it."""
+    async def add_policy(
+        self, vault_id: str, principal: str, permissions: Sequence[str] = ...
+    ) -> None:
+        """Read a principal's access policy, and add key permissions to it."""
 
     async def put_key_role(self, scope: str, principal: str) -> None:
         """Make an identity Key Vault Crypto Service Encryption User, unless it is."""
@@ -932,7 +934,7 @@ class Consumers(SqlKeys, Protocol):
     async def read(self, consumer: Consumer) -> Consumer | None:
         """Read a consumer again, and return its current state and key; None if it doesn't exist.
 
-        It must be a disk encryption set, a storage account or a server of SQL Database.
+        Its kind must have a `key_use`, and it must be no managed instance.
         """
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
@@ -953,7 +955,7 @@ class Consumers(SqlKeys, Protocol):
         """Return the databases of a server, except `master`."""
 
     async def start_revalidate(self, server: str) -> Operation | None:
-        """Ask a server to check its TDE protector, and its inaccessible databases, again.
+        """Ask a server, or a database with its own key, to check its TDE protector again.
 
         Returns:
             The operation to poll; None if the check finished at once.

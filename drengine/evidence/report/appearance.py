@@ -204,8 +204,8 @@ def _database_count(facts: EvidenceFacts, protection: RecoveryAftermath) -> Coun
     if count.to_reseed and protection.state == "protected":
         remarks = count._replace(to_reseed=0).remarks
         remarks += " when this run ended; secondaries reseeded since"
-    label = "managed instance databases Online"
-    if not facts.databases:
+    label = f"{'SQL' if count.on_servers else 'managed instance'} databases Online"
+    if not (facts.databases or count.on_servers):
         return Count(_NOTHING_PROVED, f"{label}: none proved{remarks}")
     return Count(f"{count.online} of {count.known}", f"{label}{remarks}")
 

@@ -232,6 +232,12 @@ def _list_remarks(
         yield "Keys", f"The run didn't bring back {describe_versions(keys)}."
     for revoked in recovery.users.revoked if recovery.users else ():
         yield "Left out", f"{revoked}."
+    if (
+        recovery.users
+        and recovery.users.restored
+        and (recovery.users.without_key or not recovery.databases)
+    ):
+        yield "Restored", f"{format_names(recovery.users.restored)}."
     if excluded := recovery.inputs.get(EXCLUDE):
         yield "Left out", f"{format_names(texts(excluded))}, by the input {EXCLUDE}."
     if recovery.earlier_loss_ms is not None and recovery.incident:

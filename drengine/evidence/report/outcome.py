@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from drengine.common.text import format_count
 from drengine.common.traits import Trait
 from drengine.engine.state.run import StepStatus as S
-from drengine.estate.consumers.database_status import is_online
+from drengine.estate.consumers.database_status import is_online, is_paused
 from drengine.estate.consumers.listeners import LostListener
 from drengine.estate.differences.known_versions import describe_versions
 from drengine.estate.recovery.follow_up import (
@@ -89,6 +89,7 @@ class DatabaseCount(NamedTuple):
         without: the instances and groups that were not proved, so that the count may lack some.
         written_off: the databases of written-off instances, which `total` lacks.
         on_partner: the lost copies, in either number, of databases that serve from the partner.
+        on_servers: how many of `total` are on SQL Database servers.
     """
 
     online: int
@@ -97,6 +98,7 @@ class DatabaseCount(NamedTuple):
     without: tuple[str, ...]
     written_off: int = 0
     on_partner: int = 0
+    on_servers: int = 0
 
     @property
     def known(self) -> int:
@@ -111,7 +113,8 @@ class DatabaseCount(NamedTuple):
 
     def __str__(self) -> str:
         """Return the count with its remarks, such as how many secondaries need reseeding."""
-        return f"{format_database_count(self.online, self.known)}{self.remarks}"
+        count = format_database_count(self.online, self.known, has_servers=bool(self.on_servers))
+        return f"{count}{self.remarks}"
 
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
@@ -287,7 +290,13 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
     seen = sum(name.partition("/")[0].lower() in recorded for name in databases)
     written_off = max(sum(recorded.values()) - seen, 0)
     on_partner = sum(recorded.get(instance, 0) for instance in list_replaced_instances(facts))
-    return DatabaseCount(online, len(databases), len(to_reseed), without, written_off, on_partner)
+    on_servers = facts.users.server_databases.values() if facts.users else ()
+    # A paused database has its key, and resumes with the next connection.
+    online += sum(is_online(status) or is_paused(status) for status in on_servers)
+    total = len(databases) + len(on_servers)
+    return DatabaseCount(
+        online, total, len(to_reseed), without, written_off, on_partner, len(on_servers)
+    )
 
 
 def list_replaced_instances(facts: EvidenceFacts) -> list[str]:
@@ -452,7 +461,7 @@ def _remedy_lines(facts: EvidenceFacts) -> Iterator[str]:
 
 def _database_lines(facts: EvidenceFacts) -> Iterator[str]:
     """Yield the count of online databases, and the names of those last seen inaccessible."""
-    if facts.databases or facts.lost_copies:
+    if facts.databases or facts.lost_copies or count_databases(facts).on_servers:
         yield f"{count_databases(facts)}."
     if inaccessible := inaccessible_databases(facts):
         count = format_count(len(inaccessible), "database was", "databases were")
@@ -487,6 +496,8 @@ def failed_commands(facts: EvidenceFacts) -> Iterator[str]:
 
 def details(facts: EvidenceFacts) -> Iterator[str]:
     """Yield how many databases are online, what they have lost, and what was not searched."""
+    if facts.users and facts.users.restored:
+        yield f"Restored: {join_names(facts.users.restored)}."
     remedies = list(_remedy_lines(facts))
     if len(remedies) == 1:  # a summary has no room for more
         yield remedies[0]

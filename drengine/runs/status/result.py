@@ -196,7 +196,8 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
     """Return the result of a finished run, with the verdict of its evidence and its exit code.
 
     The exit code is 0 for a good verdict, and `OBJECTIVE_MISSED` for any other, or if a practice
-    has refuted an assumption. For a recovery or its follow-up run, the result also says whether the
+    has refuted an assumption, or a vault's run couldn't confirm a consumer of a known service.
+    For a recovery or its follow-up run, the result also says whether the
     estate is protected now. Errors from reading the plan or the journals are not caught;
     `verdict_of` returns None for them.
     """
@@ -226,8 +227,9 @@ def result_from_evidence(store: JournalStore, view: RunView) -> RunResult:
     listeners = tuple(lost_listener_lines(view))
     practice = practice_result(view.states.values())
     refutations = practice.refutations if practice else ()
+    is_unsettled = facts.users is not None and facts.users.unsettled
     ended = RunResult(
-        code=0 if is_met and not refutations else OBJECTIVE_MISSED,
+        code=0 if is_met and not (refutations or is_unsettled) else OBJECTIVE_MISSED,
         verdict=str(facts.verdict),
         missed=missed_objectives_of(facts) if is_late else (),
         reasons=refutations if is_met or is_late else facts.verdict_reasons,
