@@ -148,7 +148,9 @@ def _describe_move(alike: Sequence[FailoverFacts], *, is_back: bool) -> str:
 
 def _describe_switches(facts: EvidenceFacts) -> Iterator[str]:
     members = objects(mapping(gate_facts_of(facts).get("vault-pair")).get("instances"))
-    old_uris = {text(member.get("name")).lower(): text(member.get("protector")) for member in members}
+    old_uris = {
+        text(member.get("name")).lower(): text(member.get("protector")) for member in members
+    }
     clauses = []
     for switch in facts.protector_switches:
         old_uri = old_uris.get(switch.instance.lower())

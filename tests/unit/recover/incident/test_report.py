@@ -251,9 +251,9 @@ def test_instructions_that_a_task_names_by_a_local_path_are_in_the_folder(incide
     assert f"platform team: follow these: {name}" in report_text(folder, "open")
 
 
-def test_a_run_of_no_incident_needs_a_folder_of_its_own(incident_home):
+def test_a_run_of_no_incident_gets_a_record_of_its_own(incident_home):
     story = incident_home.estate.finish(incident_home.estate.begin({"work": "people.work"}))
-    assert f"drengine report {story.run} --out FOLDER" in incident_home.command("report", code=2)
+    assert f"records/{story.run}/record.html" in incident_home.command("report")
 
 
 def test_a_report_that_cannot_be_written_is_only_a_warning_for_recover(incident_home):
