@@ -17,7 +17,7 @@ inputs:
     description: name of the vault in the other region that receives the copies
   failover_group:
     type: string
-    description: the failover group whose instances use these keys
+    description: name or resource id of the failover group whose instances use these keys
   soak:
     type: duration
     description: how long the databases must stay Online (two key-check cycles are 20 minutes)

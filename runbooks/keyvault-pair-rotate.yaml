@@ -18,7 +18,7 @@ inputs:
     description: name of the vault that gets a copy
   failover_group:
     type: string
-    description: the failover group whose instances use these keys
+    description: name or resource id of the failover group whose instances use these keys
   new_key:
     type: string
     description: name of the new key, such as tde-2027; it must not exist in either vault

@@ -59,6 +59,9 @@ def _describe_failover(group: Mapping[str, object], step: StepFacts) -> Failover
     starts_ms = [stretch.from_ms for stretch in step.stretches if stretch.share is Share.CLOUD]
     if not starts_ms and step.began:
         starts_ms = [step.began.at_ms]
+    # After a crash, the journal has the intent, but not the request.
+    sent = [request for request in step.requests if request.sent]
+    is_refused = bool(sent) and not any(map(_may_have_changed, sent))
     return FailoverFacts(
         group=text(group.get("name")),
         from_instance=text(by_region.get(from_region, {}).get("name")),
@@ -66,7 +69,7 @@ def _describe_failover(group: Mapping[str, object], step: StepFacts) -> Failover
         to_instance=text(by_region.get(to_region, {}).get("name")),
         to_region=to_region,
         is_forced=group.get("data_loss") is True,
-        is_sent=any(map(_may_have_changed, step.requests)),
+        is_sent=bool(step.sends) and not is_refused,
         began_ms=min(starts_ms, default=0),
         ended_ms=step.ended.at_ms if step.ended and step.status == "succeeded" else None,
     )

@@ -44,6 +44,8 @@ def find_scope(runs: Sequence[EvidenceFacts]) -> Scope:
     """Return what the runs have changed, what else they have checked, and where that is."""
     requests = [request for facts in runs for step in facts.steps for request in step.requests]
     changed = list(list_changed_resources(requests))
+    moved = (failover for facts in runs for failover in facts.failovers if failover.is_sent)
+    changed += [ResourceFacts(_FAILOVER_GROUP, failover.group) for failover in moved]
     known = [resource for facts in runs for resource in _list_read_resources(facts)]
     changed_keys = {(resource.type, resource.name.lower()) for resource in changed}
     checked = (read for read in known if (read.type, read.name.lower()) not in changed_keys)

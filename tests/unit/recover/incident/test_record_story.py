@@ -1,0 +1,171 @@
+"""The record says what happened, to which resources, and which risks the approvers saw."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+
+import pytest
+from support.journal_story import Story, make_plan
+from unit.recover.incident.incident_home import incident_home
+
+from drengine.cli.runs.planned_moves import describe_planned_moves
+from drengine.common.canonical_json import digest
+from drengine.engine.state.notes import FoundLoss, LossCause
+from drengine.engine.state.records import RecordType as R
+from drengine.evidence.bundle.folder import read_sources
+from drengine.evidence.facts.changes import list_changed_resources
+from drengine.evidence.facts.types import RequestFacts, ResourceFacts
+from drengine.evidence.report.render import render_record
+from drengine.recover.incident.record import RecordPlace, read_record
+from drengine.runbook.types.runbook import RunClass
+
+__all__ = ["incident_home"]  # a fixture
+
+FAILOVER = """\
+apiVersion: drengine/v1
+kind: Runbook
+name: move
+title: Move a group
+steps:
+  - {id: move, title: Fail over, action: sqlmi.fail_over}
+"""
+SQL = "/subscriptions/workloads/resourceGroups/rg/providers/Microsoft.Sql"
+GROUP = {
+    "name": "fog",
+    "to": "northeurope",
+    "data_loss": False,
+    "members": [
+        {"id": f"{SQL}/managedInstances/{name}", "name": name, "location": region, "databases": []}
+        for name, region in (("mi-we", "West Europe"), ("mi-ne", "northeurope"))
+    ],
+}
+
+
+@pytest.fixture
+def record_of(incident_home, tmp_path):
+    def read(story):
+        facts = read_sources(incident_home.store, story.run).facts()
+        return read_record(incident_home.site.home(), [facts], RecordPlace(tmp_path, (), {}))
+
+    return read
+
+
+def plan_failover(run_class=RunClass.DRILL, **inputs):
+    plan = make_plan(run_class, root=FAILOVER, group=GROUP, target_hsm="", **inputs)
+    failovers = {"there": [GROUP], "back": [{**GROUP, "to": "westeurope"}]}
+    root = replace(plan.root, discovery={"failovers": failovers})
+    return replace(plan, root=root, summary={**plan.summary, "recovers": False})
+
+
+def begin_failover(incident_home, run_class=RunClass.DRILL):
+    return Story(incident_home.store, plan_failover(run_class)).create(text=FAILOVER)
+
+
+def test_a_failover_has_its_instances_regions_and_duration(incident_home, record_of):
+    story = begin_failover(incident_home).does("move", minutes=0.5)
+    record = record_of(incident_home.estate.finish(story))
+    sentence = " ".join(record.story)
+    assert (
+        "fog failed over from mi-we in westeurope to mi-ne in northeurope, within 42s" in sentence
+    )
+    assert "failover group fog" in record.scope.changed
+    assert record.scope.checked == ["managed instances mi-ne and mi-we"]
+    assert record.scope.subscriptions == ["workloads"]
+
+
+def test_a_failover_that_someone_else_made_is_not_claimed(incident_home, record_of):
+    story = begin_failover(incident_home).begin("move")
+    story.say(R.PROBE_PRESENT, "move", why="it has the primary", outputs={}).proved("move")
+    record = record_of(incident_home.estate.finish(story))
+    assert "this run sent no failover" in " ".join(record.story)
+    assert record.scope.changed == []
+
+
+def test_a_failover_without_a_result_is_neither_done_nor_left_out(incident_home, record_of):
+    record = record_of(begin_failover(incident_home).cleared("move").intent("move"))
+    assert "isn't confirmed" in " ".join(record.story)
+    assert record.scope.changed == ["failover group fog"]
+
+
+@pytest.mark.parametrize(("fail_back", "count"), [(True, 2), (False, 1)])
+def test_a_plan_says_from_where_to_where(fail_back, count):
+    moves = [*describe_planned_moves(plan_failover(fail_back=fail_back))]
+    directions = ["mi-we in westeurope to mi-ne in northeurope.", "to mi-we in westeurope."]
+    assert len(moves) == count
+    assert all(map(str.endswith, moves, directions))
+
+
+@pytest.mark.parametrize(
+    ("run_class", "inputs", "recovers", "label"),
+    [
+        (RunClass.INCIDENT, {}, False, "planned change"),
+        (RunClass.INCIDENT, {}, True, "incident"),
+        (RunClass.INCIDENT, {"incident_at": "2026-11-22T02:00:00Z"}, False, "incident"),
+        (RunClass.DRILL, {}, False, "drill"),
+    ],
+)
+def test_only_work_without_a_loss_is_a_planned_change(run_class, inputs, recovers, label):
+    plan = replace(make_plan(run_class, **inputs), summary={"recovers": recovers})
+    assert (plan.class_label, plan.to_json()["class"]) == (label, run_class)
+
+
+def test_a_planned_change_is_not_shown_as_an_incident(incident_home, record_of):
+    story = begin_failover(incident_home, RunClass.INCIDENT).does("move")
+    record = record_of(incident_home.estate.finish(story))
+    page = render_record(record.runs[0], record)
+    assert ("PLANNED CHANGE" in page, "INCIDENT" in page) == (True, False)
+
+
+def test_a_warning_of_the_requests_context_is_an_accepted_risk(incident_home, record_of):
+    overview = dict.fromkeys(("run_title", "loss", "deleted_at", "deleted_by", "incident_at"), "")
+    overview |= {"number": 1, "count": 1, "is_incident_assumed": False, "opens_hsm": True}
+    request = {"step": "approve-create", "ask": "Create it?", "facts": {}, "findings": []}
+    request |= {"generation": 0, "approvals": 1, "roles": [], "context": {"overview": overview}}
+    story = Story(incident_home.store, make_plan()).create().reads("preflight")
+    request["generation"] = story.states[story.run].steps["approve-create"].generation
+    story.say(R.GATE_REQUESTED, **request, digest=digest(request))
+    assert record_of(story).approvers_by_risk == {}
+    ((risk, approvers),) = record_of(
+        story.approve("approve-create").passed("approve-create")
+    ).approvers_by_risk.items()
+    assert ("all networks" in risk, approvers) == (True, ["alice"])
+
+
+def test_the_record_has_the_cause_and_who_made_the_change(incident_home, record_of):
+    causes = [
+        LossCause("it has no policy", (name,), "2026-11-22T01:50:00Z", "eve") for name in "ab"
+    ]
+    plan = make_plan(incident_at="2026-11-22T02:00:00Z", target_vault="kv")
+    loss = asdict(FoundLoss("kv", "has consumers without their key", causes=tuple(causes)))
+    plan = replace(plan, summary={**plan.summary, "loss": loss})
+    record = record_of(Story(incident_home.store, plan).create())
+    (cause,) = record.causes
+    assert cause.startswith("a and b: it has no policy")
+    assert cause.endswith("01:50 UTC by eve.")
+    assert record.story[0].startswith("a and b lost access to the vault kv")
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "status", "resource"),
+    [
+        ("arm", f"{SQL}/managedInstances/mi/keys/k?v=1", 202, ("managedinstances", "mi")),
+        ("arm", f"{SQL}/managedInstances/mi/keys/k", 0, ("managedinstances", "mi")),
+        ("arm", f"{SQL}/managedInstances/mi/keys/k", 403, None),
+        ("arm", f"{SQL}/managedInstances/mi/validateAzureKeyVaultEncryptionKey?v=1", 202, None),
+        (
+            "arm",
+            f"{SQL}/locations/west/instanceFailoverGroups/fog/failover",
+            202,
+            ("instancefailovergroups", "fog"),
+        ),
+        ("hsm.managedhsm.azure.net", "/backup?v=1", 202, None),
+    ],
+)
+def test_only_a_request_that_may_have_changed_a_resource_counts(host, path, status, resource):
+    request = RequestFacts(1, "PUT", host, path, status, "", "", 0, sent=True)
+    expected = (
+        [ResourceFacts(f"microsoft.sql/{resource[0]}", resource[1], "workloads")]
+        if resource
+        else []
+    )
+    assert [*list_changed_resources([request])] == expected
