@@ -55,7 +55,13 @@ from drengine.actions.hsm import (
 )
 from drengine.actions.keys import database_backups, plan_retirement, replace_key, retire_key
 from drengine.actions.lookup import origins, storage
-from drengine.actions.regions import add_region, plan_failovers, region_lost
+from drengine.actions.regions import (
+    add_region,
+    lost_primaries,
+    plan_failovers,
+    region_lost,
+    secondary_key,
+)
 from drengine.actions.rehearsal import (
     delete_copy,
     disposable_instance,
@@ -150,6 +156,8 @@ MODULES: Final = (
     region_lost,
     databases,
     fail_over,
+    lost_primaries,
+    secondary_key,
     plan_failovers,
     check_failovers,
     group_history,

@@ -135,6 +135,13 @@ def _lose_region(scene: Scene) -> Values:
     return {"region": region, **surviving_storage(commands.status(scene.home)["storage"])}
 
 
+def _lose_primary(scene: Scene) -> Values:
+    """Simulate the loss of the region with the failover group's primary; return its name."""
+    from drengine.lab import commands  # noqa: PLC0415 - as above
+
+    return {"region": commands.disaster(scene.home, "region-lost", _HOME_REGION)["target"]}
+
+
 def surviving_storage(storage: Values) -> Values:
     """Return the container inputs for a recovery after the backups' region is lost.
 
@@ -366,6 +373,12 @@ SITUATIONS: Final[dict[str, Situation]] = {
         deletes_hsm=True,
         is_recovery=True,
         switches_consumers=True,
+    ),
+    "sqlmi-lost-primary": Situation(
+        "a primary's region is lost, and the secondary has its key: fail over",
+        prepare=_lose_primary,
+        inputs=lambda values: {name: values[name] for name in ("region", "incident_at")},
+        estate=replace(_estate_of_vaults(is_copied=True), standalone=()),
     ),
     "mhsm-region-failover": Situation(
         "a region is lost: rebuild the HSM elsewhere, and fail over",

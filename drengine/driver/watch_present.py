@@ -171,7 +171,7 @@ class PresentWatch:
 
     async def _read_hsm(self) -> list[WorkState]:
         ctx = self._ctx
-        if "key_vault" in ctx.plan:
+        if not ctx.inputs.get("target_hsm"):
             return []
         trace = await planned_work.trace_target(ctx)
         self._present.hsm_read_ms, self._present.hsm_state = ctx.now_ms, _describe_hsm(trace)

@@ -73,10 +73,11 @@ async def discover_lost_region(ctx: StepContext) -> RegionLoss:
     lost_alone += [str(instance["name"]) for instance in stopped if _is_in(region, instance)]
     members += stopped
     local_only = without_geo_backups(inventory_if_any(ctx))
+    hsm = str(ctx.values.get("hsm") or "")
     return {
         "region": region,
-        "hit": region in await _read_hsm_regions(ctx, str(ctx.values["hsm"])),
-        "uri": NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix).uri,
+        "hit": bool(hsm) and region in await _read_hsm_regions(ctx, hsm),
+        "uri": NamedHsm(hsm, ctx.where.hsm_suffix).uri if hsm else "",
         "failovers": failovers,
         "forced": [failover["name"] for failover in failovers if failover["data_loss"]],
         "living": surviving_groups,
@@ -173,7 +174,7 @@ DISCOVERIES: Final = (
         "region.lost",
         discover_lost_region,
         (
-            Parameter("hsm", "the HSM whose keys are used", type="string"),
+            Parameter("hsm", "the HSM whose keys are used", required=False, type="string"),
             Parameter("region", "the lost region", type="string"),
             Parameter(
                 "groups",

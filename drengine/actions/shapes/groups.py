@@ -70,6 +70,20 @@ class MissingPartner(TypedDict):
     partner: str
 
 
+class Survivor(TypedDict):
+    """The secondary of a lost primary, at the time of planning.
+
+    Attributes:
+        group_id: the failover group's resource id in the secondary's region.
+        unproved: why Azure's validation didn't prove that it has its key; empty if it did.
+        seeding: the names of its databases that aren't complete yet.
+    """
+
+    group_id: str
+    unproved: str
+    seeding: list[str]
+
+
 class PlannedGroup(TypedDict):
     """The two instances of a failover group, or one instance alone. It becomes one child run.
 
@@ -80,6 +94,7 @@ class PlannedGroup(TypedDict):
         unread: why the group couldn't be read completely. The plan doesn't switch it then.
         written_off: the partner, if it was declared permanently lost.
         elsewhere: the partner, if it is unreachable.
+        survivor: only in `sqlmi.lost_primaries`.
     """
 
     name: str
@@ -89,6 +104,26 @@ class PlannedGroup(TypedDict):
     unread: NotRequired[str]
     written_off: NotRequired[MissingPartner]
     elsewhere: NotRequired[MissingPartner]
+    survivor: NotRequired[Survivor]
+
+
+class WaitingGroup(TypedDict):
+    """A failover group that has no primary, and must not fail over now."""
+
+    name: str
+    why: str
+    advice: str
+
+
+class LostPrimaries(TypedDict):
+    """The managed instances of a lost region.
+
+    Attributes:
+        groups: the failover groups that can fail over, and the instances without a partner.
+    """
+
+    groups: list[PlannedGroup]
+    waiting: list[WaitingGroup]
 
 
 class StoppedInstance(TypedDict):

@@ -6,7 +6,12 @@ from typing import TypedDict, cast
 
 from drengine.actions.shapes.consumers import PlannedConsumers
 from drengine.actions.shapes.declared_loss import DeclaredLoss
-from drengine.actions.shapes.groups import PlannedFailovers, PlannedGroup, StoppedInstance
+from drengine.actions.shapes.groups import (
+    LostPrimaries,
+    PlannedFailovers,
+    PlannedGroup,
+    StoppedInstance,
+)
 from drengine.actions.shapes.network import PlannedNetwork
 from drengine.actions.shapes.placement import (
     AbandonedHsm,
@@ -59,6 +64,7 @@ class Discovered(TypedDict, total=False):
     like: LikeSource
     lineage: PlannedLineage
     lost: RegionLoss
+    lost_primaries: LostPrimaries
     network: PlannedNetwork
     new_custodians: NewCustodians
     old_standby: OldStandby

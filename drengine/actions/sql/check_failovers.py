@@ -1,4 +1,4 @@
-"""Check failover groups before and after a planned failover. Nothing is changed."""
+"""Check failover groups before a planned failover, and after any. Nothing is changed."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from drengine.estate.recovery.planned_failover import (
     judge_databases,
     judge_sync,
 )
-from drengine.estate.recovery.purpose import CHECKS_FAILOVER
+from drengine.estate.recovery.purpose import CHECKS_FAILOVER, PROVES_PRIMARY
 from drengine.runbook.types.catalogue import ActionSpec, Parameter, Permissions, Repeat
-from drengine.runbook.types.findings import Finding, Severity, block, ok
+from drengine.runbook.types.findings import Finding, Severity, block, ok, warn
 
 _RULE: Final = "new-roles"
 _SHOW_GROUP: Final = "az sql instance-failover-group show -g GROUP -l REGION -n FAILOVER_GROUP"
@@ -62,15 +62,15 @@ class ProveFailover(Action):
         """
         left_out = {name for outputs in ctx.outputs.values() for name in outputs.get(LEFT_OUT, ())}
         moved = [group for group in ctx.values["groups"] if group["name"] not in left_out]
-        groups = await each(partial(_read_group, ctx), moved)
+        groups = await each(partial(self._read, ctx), moved)
         evidence = {"databases": list(_list_databases(groups))}
-        findings = tuple(finding for group in groups for finding in _judge_new_roles(group))
+        findings = tuple(finding for group in groups for finding in self._judge(group))
         if any(finding.severity is Severity.BLOCK for finding in findings):
             return Verified(findings, evidence=evidence, again_ms=30_000)
         watch_ms = int(ctx.values["watch_ms"])
         left_ms = int(ctx.outputs[ctx.step].get("since", ctx.now_ms)) + watch_ms - ctx.now_ms
         if left_ms <= 0:
-            return Verified(findings, evidence=evidence)
+            return Verified(findings, self._list_outputs(groups), evidence)
         text = f"the databases are online; confirming for {ceil(left_ms / 60_000)} more min"
         return Verified(
             (block("soak", text),),
@@ -84,14 +84,48 @@ class ProveFailover(Action):
         del ctx
         return f"az sql midb list -g GROUP --mi INSTANCE -o table && {_SHOW_GROUP}"
 
+    async def _read(self, ctx: StepContext, group: PlannedFailover) -> GroupReading:
+        return await _read_group(ctx, group)
 
-def _judge_new_roles(group: GroupReading) -> Iterator[Finding]:
-    view = group.view
-    text = f"{view.name}: {view.location} has the {view.role.lower()}"
-    yield ok(_RULE, text) if is_primary(view) else block(_RULE, text, "Check the group in Azure.")
-    yield judge_sync(group)
-    for member in group.members:
-        yield from judge_databases(member)
+    def _judge(self, group: GroupReading) -> Iterator[Finding]:
+        view = group.view
+        text = f"{view.name}: {view.location} has the {view.role.lower()}"
+        advice = "Check the group in Azure."
+        yield ok(_RULE, text) if is_primary(view) else block(_RULE, text, advice)
+        yield judge_sync(group)
+        for member in group.members:
+            yield from judge_databases(member)
+
+    def _list_outputs(self, groups: Sequence[GroupReading]) -> JsonObject:
+        del groups
+        return {}
+
+
+class ProvePrimary(ProveFailover):
+    """Wait until each group that had lost its primary has one, whose databases stay online.
+
+    That is the old primary if it has returned before the failover was sent.
+    """
+
+    async def _read(self, ctx: StepContext, group: PlannedFailover) -> GroupReading:
+        view = await read_group_in_region(ctx, group, group["to"])
+        old_primary, survivor = group["members"]
+        only_primary = group.copy()
+        only_primary["members"] = [survivor if is_primary(view) else old_primary]
+        return await read_members(ctx, only_primary, view)
+
+    def _judge(self, group: GroupReading) -> Iterator[Finding]:
+        (primary,), view = group.members, group.view
+        if is_primary(view):
+            yield ok(_RULE, f"{primary.name} is the primary of {view.name}")
+        else:
+            text = f"{primary.name} responds again, and is the primary of {view.name}"
+            advice = "To move the group nevertheless, plan the runbook sqlmi-planned-failover."
+            yield warn(_RULE, text, advice)
+        yield from judge_databases(primary)
+
+    def _list_outputs(self, groups: Sequence[GroupReading]) -> JsonObject:
+        return {"moved": ", ".join(group.view.name for group in groups if is_primary(group.view))}
 
 
 def _list_databases(groups: Sequence[GroupReading]) -> Iterator[JsonObject]:
@@ -117,6 +151,7 @@ def _list_databases(groups: Sequence[GroupReading]) -> Iterator[JsonObject]:
 _GROUPS: Final = Parameter(
     "groups", "the failovers, as `sqlmi.planned_failovers` found them", type="object_list"
 )
+_WATCH: Final = Parameter("watch_ms", "how long every check must keep passing", type="duration")
 
 ACTIONS: Final = (
     CheckFailover(
@@ -134,11 +169,25 @@ ACTIONS: Final = (
         ActionSpec(
             name="sqlmi.prove_failover",
             title="Prove that the databases stay online after a failover",
-            parameters=(
-                _GROUPS,
-                Parameter("watch_ms", "how long every check must keep passing", type="duration"),
-            ),
+            parameters=(_GROUPS, _WATCH),
             outputs=("since",),
+            repeat=Repeat.READ,
+            rest="GET {mi}/databases, GET …/instanceFailoverGroups",
+            settle_ms=1_800_000,
+            expected_ms=60_000,
+        )
+    ),
+    ProvePrimary(
+        ActionSpec(
+            name=PROVES_PRIMARY,
+            title="Prove that each group has a primary again, whose databases stay online",
+            parameters=(
+                Parameter(
+                    "groups", "the failovers, as `region.lost` found them", type="object_list"
+                ),
+                _WATCH,
+            ),
+            outputs=("since", "moved"),
             repeat=Repeat.READ,
             rest="GET {mi}/databases, GET …/instanceFailoverGroups",
             settle_ms=1_800_000,

@@ -125,7 +125,7 @@ async def observe_failover(ctx: StepContext) -> dict[str, Any]:
     """Read the group's role in the region that it is to fail over to.
 
     The fact also names inaccessible databases, because Azure refuses a failover with them. For a
-    forced failover only that region is checked, because the other one may be unreachable.
+    forced failover or a lost primary, only that region is checked: the other may be unreachable.
 
     Raises:
         GuardError: there is no such group, or it has no instance in that region.
@@ -134,7 +134,8 @@ async def observe_failover(ctx: StepContext) -> dict[str, Any]:
     region = region_key(str(ctx.values["to"]))
     group = ctx.values["group"]
     data_loss = bool(ctx.values.get("data_loss"))
-    checked = [_member_in(group, region)] if data_loss else group["members"]
+    is_alone = data_loss or "survivor" in group
+    checked = [_member_in(group, region)] if is_alone else group["members"]
     members = [str(member["id"]) for member in checked]
     inaccessible = await each(ctx.cloud.sql.inaccessible, members)
     return {
@@ -345,7 +346,6 @@ FAIL_OVER: Final = FailOver(
         ),
     )
 )
-
-ACTIONS: Final = (FAIL_OVER,)
+"""`regions.secondary_key` registers it, with the checks for a lost primary."""
 
 FACTS: Final = (FactSpec("failover", observe_failover),)

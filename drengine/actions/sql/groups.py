@@ -118,7 +118,7 @@ async def describe_groups(
         _refuse_stopped([instance for instance in search.listed if is_among(instance.id, only)])
         members = _limit_to_named(members, only)
     located = [listed[key] for key in members if listed[key].location]
-    failover_groups, read_errors = await _read_failover_groups(ctx, located)
+    failover_groups, read_errors = await read_failover_groups(ctx, located)
 
     partner_ids = _find_missing_partners(failover_groups, members, written_off)
     partners = await each(
@@ -254,7 +254,7 @@ def _limit_to_named(
     return chosen
 
 
-async def _read_failover_groups(
+async def read_failover_groups(
     ctx: StepContext, instances: Sequence[Instance]
 ) -> tuple[list[FailoverGroup], dict[str, str]]:
     """Return the failover groups of the instances, and the errors of the reads that failed.

@@ -61,6 +61,7 @@ WRITES_INSTRUCTIONS: Final = ("code.instructions",)
 INSPECTS_CANDIDATE: Final = "hsm.inspect_candidate"
 FAILS_OVER_GROUP: Final = "sqlmi.fail_over"
 CHECKS_FAILOVER: Final = "sqlmi.check_failover"
+PROVES_PRIMARY: Final = "sqlmi.prove_primary"  # after a lost primary
 DISABLES_KEY: Final = "key.disable"
 ENABLES_KEY: Final = "key.enable"
 DELETES_KEY: Final = "key.delete"
@@ -126,6 +127,11 @@ def needs_protection(actions: Collection[str], inputs: Collection[str], run_clas
     is_follow_up = any(action in actions for action in PROVES_PROTECTION)
     is_recovery = has_incident or "hsm.claim" in actions
     return is_recovery and not is_follow_up and run_class != "tabletop"
+
+
+def is_whole_incident(first_record: FirstRecord) -> bool:
+    """Whether a run is the only one of its incident: a vault's repair, or a lost primary's."""
+    return not {PROVES_VAULT, PROVES_PRIMARY}.isdisjoint(actions_of(first_record))
 
 
 def only_switches(first_record: FirstRecord) -> bool:

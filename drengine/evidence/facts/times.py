@@ -28,6 +28,7 @@ from drengine.estate.recovery.purpose import (
     DIAGNOSES_ACCESS,
     FAILS_OVER_GROUP,
     NEEDS_REPAIR,
+    PROVES_PRIMARY,
     RESTORES_KEY_ACCESS,
     REVALIDATES,
     SWITCHES_CONSUMER,
@@ -444,6 +445,10 @@ def _exempt_consumers(traces: Sequence[ChainTrace], plan: Plan) -> Iterator[Exem
         *as_names(mapping(traces[0].state.first_record.get("inputs")).get("written_off_instances")),
         *texts(mapping(plan.root.discovery.get("lost")).get("instances")),
     ]
+    if steps_that(traces[0].state.first_record, (PROVES_PRIMARY,)):
+        # A primary that returned before the failover has been proved like any other.
+        proved = {database.instance for database in databases_of(proofs_of(DATABASES, traces))}
+        written_off = [name for name in written_off if name not in proved]
     names_by_exemption: Mapping[Exemption, Iterable[str]] = {
         Exemption.STOPPED: texts(evidence.get("stopped")),
         Exemption.WRITTEN_OFF: map(_short_name, written_off),

@@ -110,6 +110,7 @@ KNOWN_DISCOVERIES: Final[Mapping[str, str]] = {
     "backup.resolve": "backup",
     "standby.old": "old_standby",
     "sqlmi.groups": "groups",
+    "sqlmi.lost_primaries": "lost_primaries",
     "sqlmi.planned_failovers": "failovers",
     "sqlmi.stopped": "stopped",
     "sqlmi.reseed": "reseed",

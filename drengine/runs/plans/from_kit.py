@@ -21,7 +21,7 @@ from drengine.common.times import instant_ms, utc_text
 from drengine.engine.journal.store import JournalStore
 from drengine.estate.backup_folders import folder_time_ms, primary_url
 from drengine.estate.candidate_hsm import CANDIDATE
-from drengine.estate.recovery.purpose import CHECKS_FAILOVER
+from drengine.estate.recovery.purpose import CHECKS_FAILOVER, PROVES_PRIMARY
 from drengine.estate.signed_estate import SignedEstate, parties_among
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT, Reporter
@@ -140,7 +140,7 @@ def with_kit(kit: Kit, request: PlanRequest, *, use_shipped: bool = False) -> Pl
             runbook = used.runbook
             defaults = used.defaults
     hsm = _hsm_of_request(kit, runbook, request)
-    if not hsm and any(step.action == CHECKS_FAILOVER for step in runbook.steps):
+    if not hsm and any(step.action in (CHECKS_FAILOVER, PROVES_PRIMARY) for step in runbook.steps):
         # It needs no value of the kit, but the kit's people approve it.
         return replace(request, runbook=source, kit=kit_additions(kit, runbook, request.inputs))
     if not hsm:

@@ -1,0 +1,155 @@
+"""Find the failover groups whose primary is in a lost region, as their secondaries report them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from drengine.actions.action import DiscoverySpec, StepContext
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.key_users import find_users
+from drengine.actions.regions.secondary_key import primary_responds, read_secondary_key
+from drengine.actions.shapes.groups import LostPrimaries, PlannedGroup, WaitingGroup
+from drengine.actions.sql.fail_over import is_primary
+from drengine.actions.sql.groups import (
+    describe_instance,
+    describe_pair,
+    describe_unused_instance,
+    make_names_unique,
+    read_failover_groups,
+)
+from drengine.common.azure_ids import is_among, part_of_id, region_key
+from drengine.common.errors import AzureError, GuardError, InputError
+from drengine.common.gather import each, gather
+from drengine.common.shell import command
+from drengine.common.text import format_names
+from drengine.estate.azure_resources import FailoverGroup, Instance
+from drengine.estate.consumers.database_status import is_restoring
+from drengine.runbook.types.catalogue import Parameter
+from drengine.runbook.types.known_inputs import as_names
+from drengine.runbook.types.runbook import RunClass
+
+DISCOVERY: Final = "sqlmi.lost_primaries"
+_AT_ONCE: Final = 64
+"""Each group mostly waits for its validation."""
+
+
+async def discover_lost_primaries(ctx: StepContext) -> LostPrimaries:
+    """Find the groups that have lost their primary, and check the key of each secondary.
+
+    Raises:
+        InputError: there is no such group, or a named one isn't among them.
+        GuardError: none of them may fail over now.
+    """
+    region, wanted = region_key(str(ctx.values["region"])), as_names(ctx.values.get("groups"))
+    # HSMs and vaults share a domain, so one search finds the consumers of both.
+    label, _, domain = ctx.where.hsm_suffix.partition(".")[2].partition(".")
+    search = await find_users(ctx.cloud, replace(ctx.where, hsm_suffix=domain), label)
+    # A lost region may fail the lists of instances, but a group's id says where to ask for it.
+    places = [*search.listed, *(_locate(name) for name in wanted if name.startswith("/"))]
+    surviving = [place for place in places if region_key(place.location) not in (region, "")]
+    views, _ = await read_failover_groups(ctx, surviving)
+    orphaned = [view for view in views if view.partner_location == region and not is_primary(view)]
+    _refuse_unknown(region, wanted, orphaned)
+
+    chosen = [view for view in orphaned if not wanted or is_among(view.id, wanted)]
+    results = await each(partial(_try_group, ctx), chosen, at_once=_AT_ONCE)
+    groups = [group for group, _ in results if group]
+    waiting = [group for _, group in results if group]
+    if not groups:
+        problems = "; ".join(
+            f"{group['name']} can't fail over: {group['why']}" for group in waiting
+        )
+        hint = "\n".join(dict.fromkeys(group["advice"] for group in waiting))
+        raise GuardError(f"{problems}; nothing was changed", hint=hint)
+    paired = [member for view in views for member in (view.primary, view.secondary)]
+    alone = [
+        describe_unused_instance(instance)
+        for instance in search.listed
+        if region_key(instance.location) == region and not is_among(instance.id, paired)
+    ]
+    return {"groups": make_names_unique([*groups, *alone]), "waiting": waiting}
+
+
+def _locate(resource_id: str, region: str = "") -> Instance:
+    """Return what an id shows of an instance, or of the place of a failover group."""
+    group = part_of_id(resource_id, "resourceGroups")
+    location = region or part_of_id(resource_id, "locations")
+    return Instance(resource_id, short_name(resource_id), group, location, "", "", "", ())
+
+
+def _refuse_unknown(region: str, wanted: Sequence[str], orphaned: Sequence[FailoverGroup]) -> None:
+    unknown = [name for name in wanted if not any(is_among(view.id, [name]) for view in orphaned)]
+    if unknown or not orphaned:
+        named = f" {format_names([short_name(name) for name in unknown])}" if unknown else ""
+        raise InputError(
+            f"no failover group{named} was found with its primary in {region}; nothing was sent",
+            hint="It may have failed over already: drengine scan. Otherwise, give its resource"
+            " id in the secondary's region as the input failover_groups.",
+        )
+
+
+async def _try_group(
+    ctx: StepContext, view: FailoverGroup
+) -> tuple[PlannedGroup | None, WaitingGroup | None]:
+    """Return the plan's group, or else why it must wait. That doesn't block the other groups."""
+    try:
+        return await _read_group(ctx, view), None
+    except (AzureError, GuardError) as error:
+        advice = error.hint or "Run 'drengine recover' again."
+        return None, {"name": view.name, "why": error.message, "advice": advice}
+
+
+async def _read_group(ctx: StepContext, view: FailoverGroup) -> PlannedGroup:
+    """Return a group with the databases of its secondary.
+
+    Raises:
+        GuardError: the primary responds, or the secondary is gone or would lose its key.
+    """
+    is_assumed = ctx.run_class is RunClass.TABLETOP
+    if not is_assumed and await primary_responds(ctx, view.primary):
+        raise GuardError(
+            f"its primary {short_name(view.primary)} responds",
+            hint=command(
+                "To move it without data loss: drengine plan sqlmi-planned-failover --class {}"
+                " --input {} --out plan.json",
+                ctx.run_class,
+                f"failover_groups={view.id}",
+            ),
+        )
+    instance = await ctx.cloud.sql.get(view.secondary)
+    if instance is None:
+        raise GuardError(f"its secondary {short_name(view.secondary)} wasn't found")
+    key, databases = await gather(
+        read_secondary_key(ctx.cloud, ctx.where, instance, ctx.run_class, ctx.now_ms),
+        ctx.cloud.sql.databases(instance.id),
+    )
+    if key.obstacle:
+        raise GuardError(key.obstacle, hint=key.advice)
+    secondary = describe_instance(instance)
+    secondary["databases"] = [{"name": row.name, "status": row.status} for row in databases]
+    primary = describe_instance(_locate(view.primary, view.partner_location))
+    seeding = [database.name for database in databases if is_restoring(database.status)]
+    return {
+        **describe_pair(view, primary, secondary),
+        "survivor": {"group_id": view.id, "unproved": key.unproved, "seeding": seeding},
+    }
+
+
+DISCOVERIES: Final = (
+    DiscoverySpec(
+        DISCOVERY,
+        discover_lost_primaries,
+        (
+            Parameter("region", "the lost region", type="string"),
+            Parameter(
+                "groups",
+                "names or resource ids of the only failover groups to plan",
+                required=False,
+                type="string_list",
+            ),
+        ),
+    ),
+)
