@@ -23,3 +23,14 @@ accidents: $(READY)
 # The accidents that once showed a fault.
 accidents-stored:
 	@$(MAKE) --no-print-directory accidents ACCIDENTS_ARGS="--stored $(ACCIDENTS_ARGS)"
+
+# Random events in a mixed estate, with a look at `scan` and `recover` after each.
+.PHONY: walks walks-stored
+WALKS ?= 30
+
+walks: $(READY)
+	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.walks --seeds $(WALKS) --seed $(FIRST) --jobs $(JOBS) $(WALKS_ARGS)
+
+# The walks that once showed a fault.
+walks-stored:
+	@$(MAKE) --no-print-directory walks WALKS_ARGS="--stored $(WALKS_ARGS)"

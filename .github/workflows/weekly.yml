@@ -39,3 +39,17 @@ jobs:
       - run: make accidents ACCIDENTS=8 FIRST="$((1000000 + 8 * GITHUB_RUN_NUMBER))" JOBS="$(nproc)"
         env:
           PYTHON: python3.11
+
+  walks:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make walks WALKS=20 FIRST="$((1000000 + 20 * GITHUB_RUN_NUMBER))" JOBS="$(nproc)"
+        env:
+          PYTHON: python3.11

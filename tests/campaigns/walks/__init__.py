@@ -1,0 +1,12 @@
+"""Walks: random events in a mixed estate, with a look at `scan` and `recover` after each.
+
+A walk has no story and no known ending. The judge compares each look with the lab's own state.
+
+route    what a seed chooses: the estate and the events; `stored.toml` keeps those that failed
+azure    the lab, and the events that happen without drengine
+state    what is down, read from the lab's store
+on_call  the operator, who looks, and sometimes recovers
+judge    the four rules
+planted  a fault for each rule, to show that the judge sees it
+play     one walk
+"""

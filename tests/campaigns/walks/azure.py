@@ -1,0 +1,116 @@
+"""The lab of a walk, and what happens in it without drengine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+from support.lab_keys import ask_arm_as
+
+from campaigns.walks.route import FAILOVER, HSM, REPAIR, Event, Route, estate_of
+from campaigns.walks.state import LabState, read_state
+from drengine.common.errors import DrError
+from drengine.drills.timekeeper import SteppedClock
+from drengine.lab import commands
+from drengine.lab.arm import resource as hsms
+from drengine.lab.arm import vaults
+from drengine.lab.hsm import keystore, regions, roles, vault_access
+from drengine.lab.hsm import state as stores
+from drengine.lab.sql import state as sql
+from drengine.lab.store import Store, Tx, reading
+
+_GRAPH_LAG_SECONDS = 60
+_NO_CHANGE = (None, "entra.token", "lab.clock", "proxy.refused")
+_REPAIRED_KINDS = (keystore.KEY, roles.ASSIGNMENT, vault_access.VAULT, vault_access.ASSIGNMENT)
+
+
+class Azure:
+    """A running lab whose clock moves only when the walk says so."""
+
+    def __init__(self, route: Route, home: Path, stack: ExitStack) -> None:
+        self.home, self.spec = home, estate_of(route)
+        settings: dict[str, object] = {"graph_lag": _GRAPH_LAG_SECONDS}
+        if "omit" in route.traits:
+            settings["lost_region_lists"] = "omit"
+        stack.callback(lambda: (home / "identity.json").exists() and commands.down(home))
+        self.lab = commands.up(
+            home, estate=self.spec, speed=0, settings=settings, ends_with_caller=True
+        )
+        self.clock = SteppedClock(self.lab)
+        with self._changing() as tx:
+            self._healthy = {kind: dict(tx.find(kind)) for kind in _REPAIRED_KINDS}
+
+    def read_state(self) -> LabState:
+        with reading(self.home / "lab.db", 2**62) as tx:  # a new role or link counts at once
+            return read_state(tx)
+
+    def count_requests(self) -> int:
+        with reading(self.home / "lab.db", 0) as tx:
+            return max((call["seq"] for call in tx.last_calls(1)), default=0)
+
+    def list_changes(self, after: int) -> list[str]:
+        """Return what requests have changed since `count_requests` returned `after`."""
+        calls = commands.log(self.home, after)
+        changes = (call for call in calls if call["method"] and call["effect"] not in _NO_CHANGE)
+        return [f"{call['effect']} {call['target']}" for call in changes]
+
+    def wait(self, minutes: int) -> None:
+        self.clock.move(self.clock.now_ms() + minutes * 60_000)
+
+    def cause(self, event: Event) -> str:
+        """Let an event happen; return why it couldn't, or nothing."""
+        if event.kind == REPAIR:
+            return self._repair(event.target)
+        if event.kind == FAILOVER:
+            return self._fail_over()
+        try:
+            commands.disaster(self.home, event.kind, event.target)
+        except DrError as error:  # such as a key that is deleted already
+            return error.message
+        return ""
+
+    def _repair(self, store: str) -> str:
+        """Undelete a store, and put back its keys and permissions. No database is revalidated."""
+        if store in self.read_state().silent_stores:
+            return f"{store} doesn't respond"
+        stored = store if store == HSM else vaults.stored_name(store)
+        with self._changing() as tx:
+            hsms.recover(tx, store)
+            if tx.delete(vaults.DELETED, store):
+                stores.store(tx, {**(tx.get(stores.HSM, stored) or {}), "phase": stores.ACTIVE})
+            for kind, documents in self._healthy.items():
+                for key, document in documents.items():
+                    place = f"{key} {document.get('scope', '')}".lower()
+                    if key.startswith(f"{stored}/") or f"/vaults/{store}" in place:
+                        tx.delete(keystore.DELETED_KEY, key)
+                        tx.put(kind, key, document)
+        return ""
+
+    def _fail_over(self) -> str:
+        """Make the secondary the primary; by force if the primary doesn't respond."""
+        with self._changing() as tx:
+            group = next((group for _, group in tx.find(sql.GROUPS)), None)
+            if group is None:
+                return "there is no failover group"
+            primary, secondary = (
+                sql.instance(tx, group[role]) for role in ("primary", "secondary")
+            )
+            is_forced = regions.is_down(tx, primary["location"], regions.SQL_PART)
+        provider = secondary["id"].partition("/managedInstances/")[0]
+        path = (
+            f"{provider}/locations/{secondary['location']}/instanceFailoverGroups/{group['name']}"
+        )
+        action = "forceFailoverAllowDataLoss" if is_forced else "failover"
+        try:
+            ask_arm_as(self.home, "", "POST", f"{path}/{action}?api-version=2023-08-01")
+        except AssertionError as refusal:
+            return str(refusal)
+        return ""
+
+    @contextmanager
+    def _changing(self) -> Iterator[Tx]:
+        with closing(Store(self.home / "lab.db", self.clock.now_ms)) as store:
+            store.history_ms = _GRAPH_LAG_SECONDS * 1000
+            with store.transaction() as tx:
+                yield tx

@@ -1,0 +1,279 @@
+"""Judge what `scan` and `recover` say by the lab's state. Pure.
+
+1. Each outage that Azure already shows is named, or its scope is called unread.
+2. Nothing that is down is shown as working, and nothing healthy as broken.
+3. The exit codes follow from the outages, and the two commands agree.
+4. Looking changed nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from campaigns.estates.incidents.screens import internal_errors
+from campaigns.walks.state import ConsumerState, LabState
+
+_FINDINGS = 10
+_PLAN = "drengine/plan"
+_CANNOT_USE = re.compile(r"((?:[\w-]+(?:, | and ))*[\w-]+) can't use (?:its|their) key")
+_RISK = re.compile(r"⚠ .*(?:no lock|no purge protection|one region)|Next: drengine init")
+_UNREAD = re.compile(r"(?i)(?:not checked|n't checked|couldn't be read|\? )[^✓✗⚠]*")
+_LINK = re.compile(r"\b(Identity|Network|Store|HSM|Vault|Role|Key) (ok|broken|unread)\b")
+
+
+class Fault(NamedTuple):
+    rule: int
+    text: str
+
+    def __str__(self) -> str:
+        return f"rule {self.rule}: {self.text}"
+
+
+@dataclass(frozen=True)
+class Answer:
+    """How one command has ended.
+
+    Attributes:
+        document: its JSON; empty at a terminal.
+        has_declined: the operator has said no to an offer.
+    """
+
+    title: str
+    code: int
+    screen: str = ""
+    document: Mapping[str, Any] = field(default_factory=dict)
+    has_declined: bool = False
+
+    @property
+    def outages(self) -> Sequence[Mapping[str, Any]]:
+        return self.document.get("present", {}).get("outages", ())
+
+    @property
+    def unread(self) -> str:
+        """What it calls unread."""
+        if self.document:
+            return " ".join(self.document.get("present", {}).get("unread", ()))
+        return " ".join(_UNREAD.findall(" ".join(self.screen.split())))
+
+
+@dataclass(frozen=True)
+class Look:
+    """The answers after one event, and what requests have changed meanwhile."""
+
+    scan: Answer
+    scan_json: Answer
+    recover: Answer
+    recover_json: Answer
+    changes: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Team:
+    """What the operator has told `recover`: the kit, and the instances that were declared lost."""
+
+    has_kit: bool = False
+    written_off: Collection[str] = ()
+
+
+class Outage(NamedTuple):
+    """What must be named: a group without a primary, or a consumer and its store.
+
+    Attributes:
+        scopes: the names that may be called unread in its place.
+    """
+
+    subject: str
+    consumers: tuple[str, ...]
+    names: frozenset[str]
+    scopes: frozenset[str]
+
+
+def judge_look(look: Look, state: LabState, team: Team) -> list[Fault]:
+    faults: list[Fault] = []
+    by_scan, by_recover = list_outages(state), list_outages(state, team.written_off)
+    answers = {
+        "scan": (look.scan, look.scan_json, by_scan),
+        "recover": (look.recover, look.recover_json, by_recover),
+    }
+    for screen, document, outages in answers.values():
+        faults += unnamed_on_screen(screen, outages)
+        faults += _unnamed_in_json(document, outages)
+        faults += _false_on_screen(screen, state)
+        faults += _false_in_json(document, state)
+        faults += _crashes(screen) + _crashes(document)
+    faults += _wrong_scan_codes(look, by_scan)
+    faults += judge_ending(look.recover, state, team) + judge_ending(look.recover_json, state, team)
+    faults += _disagreements(look, state, team)
+    faults += [Fault(4, f"looking has changed Azure: {change}") for change in look.changes]
+    return list(dict.fromkeys(faults))
+
+
+def list_outages(state: LabState, written_off: Collection[str] = ()) -> list[Outage]:
+    """Return the outages. Only what really can't be read may be called unread."""
+    outages = [
+        Outage(
+            f"{group.name} has no primary", (group.primary,), frozenset({group.name}), frozenset()
+        )
+        for group in state.list_without_primary()
+        if group.primary not in written_off
+    ]
+    for consumer in state.consumers:
+        is_cut_off = state.has_silent_store(consumer)
+        has_outage = consumer.lacks_key or consumer.is_inaccessible or is_cut_off
+        if not has_outage or consumer.name in written_off:
+            continue
+        scopes = {consumer.name, *consumer.stores}
+        if consumer.is_silent or (is_cut_off and state.lost_regions):
+            scopes |= {"subscription", "tenant"}
+        elif consumer.is_inaccessible:
+            scopes = set()
+        problem = "a silent store" if is_cut_off else "no key"
+        names = frozenset({consumer.name, *consumer.stores})
+        subject = f"{consumer.name} has {problem}"
+        outages.append(Outage(subject, (consumer.name,), names, frozenset(scopes)))
+    return outages
+
+
+def unnamed_on_screen(answer: Answer, outages: Sequence[Outage]) -> list[Fault]:
+    """A screen may count consumers, so the name of their store is enough."""
+    lines = (line for line in _list_lines(answer.screen) if not _names_no_outage(line))
+    text, unread = " ".join(lines), answer.unread
+    return [
+        Fault(1, f"{answer.title} doesn't say that {outage.subject}")
+        for outage in outages
+        if not (_has_name(text, outage.names) or _has_name(unread, outage.scopes))
+    ]
+
+
+def _unnamed_in_json(answer: Answer, outages: Sequence[Outage]) -> Iterator[Fault]:
+    of_stores = {name for row in answer.outages if not row["group"] for name in _names_in(row)}
+    groups = {row["group"] for row in answer.outages}
+    for outage in outages:
+        is_of_group = outage.names.isdisjoint(outage.consumers)
+        is_named = outage.names <= groups if is_of_group else of_stores >= set(outage.consumers)
+        if not (is_named or _has_name(answer.unread, outage.scopes)):
+            yield Fault(1, f"{answer.title} doesn't say that {outage.subject}")
+
+
+def _false_in_json(answer: Answer, state: LabState) -> Iterator[Fault]:
+    without_primary = {group.name for group in state.list_without_primary()}
+    for row in answer.outages:
+        if row["kind"] == "no-primary":
+            wrong = [] if row["group"] in without_primary else [row["group"]]
+        elif row["kind"] == "silent-store":
+            wrong = [] if row["store"] in state.silent_stores else [row["store"]]
+        else:
+            wrong = [name for name in _names_in(row) if _has_key(state.find(name))]
+        yield from (Fault(2, f"{answer.title} calls {name} {row['kind']}") for name in wrong)
+
+
+def _false_on_screen(answer: Answer, state: LabState) -> Iterator[Fault]:
+    blamed = " ".join(_CANNOT_USE.findall(" ".join(answer.screen.split())))
+    for consumer in state.consumers:
+        is_cut_off = state.has_silent_store(consumer)
+        is_healthy = _has_key(consumer) and not is_cut_off
+        if is_healthy and _has_name(blamed, [consumer.name]):
+            yield Fault(2, f"{answer.title} says that {consumer.name} can't use its key")
+        for line in _list_lines(answer.screen):
+            if not _has_name(line, [consumer.name]):
+                continue
+            is_false = {
+                "online": state.is_down(consumer) and _shows_online(line),
+                "intact": (consumer.lacks_key or is_cut_off) and _shows_intact_links(line),
+                "broken": is_healthy and "broken" in _read_links(line).values(),
+            }
+            for word in filter(is_false.get, is_false):
+                yield Fault(2, f"{answer.title} shows {consumer.name} as {word}: {line.strip()}")
+    if "No findings" in answer.screen and list_outages(state):
+        yield Fault(2, f"{answer.title} has no findings")
+
+
+def _wrong_scan_codes(look: Look, outages: Sequence[Outage]) -> Iterator[Fault]:
+    for answer in (look.scan, look.scan_json):
+        if answer.code not in ((_FINDINGS,) if outages else (0, _FINDINGS)):
+            yield Fault(3, f"{answer.title} exits with {answer.code}")
+    if look.scan.code != look.scan_json.code:
+        yield Fault(3, "scan has another exit code as JSON than at a terminal")
+
+
+def judge_ending(answer: Answer, state: LabState, team: Team) -> list[Fault]:
+    """`recover` exits with 0 beside its own outage only for a written plan or a declined offer."""
+    faults = _crashes(answer)
+    if answer.code or answer.has_declined or str(answer.document.get("schema")).startswith(_PLAN):
+        return faults
+    for outage in list_outages(state, team.written_off):
+        is_own = not _is_elsewhere(outage.consumers, state, team)
+        if is_own and not _has_name(answer.unread, outage.scopes):
+            faults.append(Fault(3, f"{answer.title} exits with 0, although {outage.subject}"))
+    return faults
+
+
+def _disagreements(look: Look, state: LabState, team: Team) -> Iterator[Fault]:
+    def list_named(answer: Answer) -> set[tuple[str, str]]:
+        rows = (row for row in answer.outages if not row["group"])
+        named = {(row["kind"], name) for row in rows for name in _names_in(row)}
+        named |= {(row["group"], _names_in(row)[0]) for row in answer.outages if row["group"]}
+        return {(kind, name) for kind, name in named if name not in team.written_off}
+
+    if difference := list_named(look.scan_json) ^ list_named(look.recover_json):
+        yield Fault(3, f"scan and recover disagree about {sorted(difference)}")
+    for row in look.recover_json.outages:
+        if row["elsewhere"] and not _is_elsewhere(_names_in(row), state, team):
+            yield Fault(3, f"recover calls the team's outage of {_names_in(row)} elsewhere")
+
+
+def _crashes(answer: Answer) -> list[Fault]:
+    screen = " ".join(answer.screen.split())
+    return [Fault(3, text) for text in internal_errors(answer.title, screen, answer.code)]
+
+
+def _is_elsewhere(consumers: Collection[str], state: LabState, team: Team) -> bool:
+    """Whether an outage concerns no consumer or group of the kit's HSM."""
+    names = set(consumers)
+    for group in state.groups:
+        if names & {group.primary, group.secondary}:
+            names |= {group.primary, group.secondary}
+    return team.has_kit and not any(state.find(name).stores & state.hsms for name in names)
+
+
+def _has_key(consumer: ConsumerState) -> bool:
+    return not (consumer.lacks_key or consumer.is_inaccessible)
+
+
+def _names_in(outage: Mapping[str, Any]) -> list[str]:
+    return [resource.rpartition("/")[2].lower() for resource in outage["consumers"]]
+
+
+def _has_name(text: str, names: Collection[str]) -> bool:
+    return any(re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", text) for name in names)
+
+
+def _list_lines(screen: str) -> list[str]:
+    """Return a screen's lines as they were before they were wrapped."""
+    return re.sub(r"\n {2,}", " ", screen).splitlines()
+
+
+def _read_links(line: str) -> dict[str, str]:
+    """Return the state of each link in a row of a table of links; none for any other line."""
+    return dict(_LINK.findall(line))
+
+
+def _shows_intact_links(line: str) -> bool:
+    """Only a validation shows the network, so an unread one casts no doubt."""
+    links = _read_links(line)
+    if links.get("Network") == "unread":
+        del links["Network"]
+    return set(links.values()) == {"ok"}
+
+
+def _shows_online(line: str) -> bool:
+    return line.lstrip().startswith("✓") and "online" in line
+
+
+def _names_no_outage(line: str) -> bool:
+    """A row of links that has none broken, and a warning about a risk, name no outage."""
+    is_sound_row = bool(_read_links(line)) and "broken" not in _read_links(line).values()
+    return is_sound_row or line.lstrip().startswith("✓") or bool(_RISK.match(line))
