@@ -119,3 +119,22 @@ def test_few_lists_of_roles_are_asked_for_at_once(monkeypatch):
     found = asyncio.run(data.role_assignments(*(f"key-{number}" for number in range(50))))
     assert len(found) == 51
     assert most < 5, "an HSM answers five a second"
+
+
+async def test_a_reading_that_yields_waits_while_another_loop_has_spent_much_of_the_budget():
+    run, beside, is_awaited = Pace(), Pace(), False
+    beside.yield_unless(lambda: is_awaited)
+
+    async def read(pace, budget):
+        async with pace.turn("arm", budget):
+            return budget
+
+    for _ in range(BUCKET):
+        await read(run, "busy subscription")
+    waiting = asyncio.create_task(read(beside, "busy subscription"))
+
+    assert await read(beside, "idle subscription")
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    is_awaited = True
+    assert await waiting

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from support.access_readings import GROUP, KID, NOW, healthy, with_reason, with_resource
+from support.tenant_readings import WHERE, tenant_of, with_version
 from support.vault_readings import VAULT_KID, healthy_vault, with_settings, with_unread_key
 
 from drengine.cli.check.scan_screen import render_first_screen, show_scan
@@ -15,35 +16,20 @@ from drengine.estate.azure_resources import Database, FailoverGroup, InstanceKey
 from drengine.present.reading import (
     KeyUser,
     StoreReading,
-    TenantReading,
     VaultPair,
     find_pairs,
     list_further_keys,
     store_of,
 )
 from drengine.protect.scan.result import judge_tenant
-from drengine.runbook.types.plan import CloudIdentity
 
-WHERE = CloudIdentity("AzureCloud", "tenant", "sub", "me")
 SAFE = with_settings(healthy_vault(), purge_protection=True)
 SHOP = SAFE.consumers[0].resource
 COPY = VAULT_KID.replace("//kv.", "//kv2.")
 
 
-def tenant_of(*readings, databases=(), tier="", **more):
-    stores = [StoreReading(row, replace(row, consumers=(), keys=()), True) for row in readings]
-    consumers = (access.resource for reading in readings for access in reading.consumers)
-    users = [KeyUser(consumer, (), tuple(databases), tier) for consumer in consumers]
-    return TenantReading(WHERE, 1000 * NOW, 1, tuple(users), tuple(stores), **more)
-
-
 def levels_of(tenant, *ignored):
     return {row.id: row.level for row in judge_tenant(tenant, ignored=ignored).findings}
-
-
-def with_version(reading, **changes):
-    version = replace(reading.keys[0].version, **changes)
-    return replace(reading, keys=(replace(reading.keys[0], version=version),))
 
 
 def test_a_healthy_vault_and_hsm_have_no_finding():

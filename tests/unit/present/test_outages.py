@@ -1,0 +1,138 @@
+"""Which outages a reading of the tenant has, and which of them concern a command."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from support.access_readings import NOW, healthy
+from support.tenant_readings import renamed, tenant_of, with_version
+from support.vault_readings import healthy_vault
+
+from drengine.cli.recover.saved_result import list_unconfirmed, list_written_off, with_present
+from drengine.common.errors import AzureError
+from drengine.estate.access.reading import Barrier, KeyRead, Unread
+from drengine.estate.azure_resources import Database, FailoverGroup
+from drengine.estate.recovery.rows import WRITTEN_OFF, Health, ResourceRow
+from drengine.present.focus import Focus
+from drengine.present.outages import StoreName, list_outages, list_unread
+from drengine.protect.scan.result import judge_tenant
+from drengine.runs.status.overview import Overview
+
+MINUTE = 60_000
+ONE, TWO = renamed(healthy_vault(), "kv1", "mi-1"), renamed(healthy_vault(), "kv2", "mi-2")
+MI_1, MI_2 = (reading.consumers[0].resource.id for reading in (ONE, TWO))
+KV_1, KV_2 = StoreName("kv1", is_vault=True), StoreName("kv2", is_vault=True)
+FOG = FailoverGroup("/fog", "fog", "rg", "northeurope", "Secondary", "SUSPENDED", MI_1, MI_2)
+UNAVAILABLE = AzureError("503", status=503, transient=True)
+
+
+def disabled(reading):
+    return with_version(reading, enabled=False)
+
+
+def unanswered(reading, barrier, *, is_transient=True):
+    unread = Unread(barrier, "no response", is_transient=is_transient)
+    return replace(reading, keys=(KeyRead(reading.keys[0].uri, unread),))
+
+
+def without_primary():
+    silent = frozenset({MI_1.lower()})
+    return tenant_of(TWO, groups=(FOG,), silent_primaries=silent, errors={MI_1: UNAVAILABLE})
+
+
+def kinds_of(outages):
+    return [(outage.kind, outage.name) for outage in outages]
+
+
+def test_a_healthy_tenant_has_no_outage_and_nothing_unread():
+    tenant = tenant_of(ONE, TWO, healthy(), groups=(FOG,))
+    assert (list_outages(tenant), list_unread(tenant)) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("minutes_ago", "order"),
+    [
+        ({MI_1: 5, MI_2: 20}, ["kv2", "kv1"]),
+        ({MI_2: 20}, ["kv2", "kv1"]),
+        ({MI_1: 45}, ["kv2", "kv1"]),
+        ({MI_1: 20, MI_2: 45}, ["kv1", "kv2"]),
+    ],
+)
+def test_each_store_is_an_outage_and_the_nearest_open_deadline_comes_first(minutes_ago, order):
+    lost_ms = {mi.lower(): NOW * 1000 - ago * MINUTE for mi, ago in minutes_ago.items()}
+    tenant = tenant_of(disabled(ONE), disabled(TWO), key_lost_ms=lost_ms)
+    assert [outage.name for outage in list_outages(tenant)] == order
+
+
+def test_an_accepted_revocation_is_no_outage():
+    tenant = tenant_of(disabled(ONE), disabled(TWO))
+    assert kinds_of(list_outages(tenant, {MI_1.lower()})) == [("no-key", "kv2")]
+
+
+def test_an_inaccessible_database_is_an_outage_although_every_link_works():
+    (outage,) = list_outages(tenant_of(ONE, databases=[Database("hr", "Inaccessible")]))
+    assert (outage.store, dict(outage.inaccessible)) == (KV_1, {MI_1: 1})
+
+
+@pytest.mark.parametrize(
+    ("barrier", "is_transient", "expected"),
+    [
+        (Barrier.OTHER, True, [("silent-store", "kv1")]),
+        (Barrier.NETWORK, True, []),
+        (Barrier.FIREWALL, False, []),
+        (Barrier.ROLE, False, []),
+    ],
+)
+def test_a_store_that_only_this_machine_cannot_read_is_unread_and_not_silent(
+    barrier, is_transient, expected
+):
+    tenant = tenant_of(unanswered(ONE, barrier, is_transient=is_transient))
+    assert (kinds_of(list_outages(tenant)), list_unread(tenant)) == (expected, ["kv1"])
+
+
+def test_a_group_without_a_primary_is_broken_for_the_scan_too():
+    result = judge_tenant(without_primary())
+    assert kinds_of(result.outages) == [("no-primary", "fog")]
+    assert [row.id for row in result.findings if row.level == "broken"] == ["no-primary:fog"]
+    assert result.next_commands[0].startswith("drengine recover --vault kv2 ")
+
+
+@pytest.mark.parametrize(
+    ("named", "groups", "is_elsewhere"),
+    [((), (), False), ((KV_1,), (), True), ((KV_1,), (FOG,), False), ((KV_2,), (), False)],
+)
+def test_an_outage_is_elsewhere_unless_it_concerns_a_consumer_or_group_of_the_named_store(
+    named, groups, is_elsewhere
+):
+    tenant = tenant_of(ONE, disabled(TWO), groups=groups)
+    (outage,) = Focus(named=frozenset(named)).list_outages(tenant)
+    assert outage.is_elsewhere is is_elsewhere
+
+
+def test_an_instance_that_was_declared_lost_is_no_outage():
+    rows = [ResourceRow(("MI-1",), ("hr",), Health.DOWN, WRITTEN_OFF)]
+    focus = Focus(written_off=list_written_off(rows))
+    assert focus.list_outages(tenant_of(disabled(ONE))) == []
+
+
+@pytest.mark.parametrize(
+    ("tenant", "expected"),
+    [
+        (tenant_of(ONE, TWO), [Health.GOOD, Health.GOOD]),
+        (tenant_of(disabled(ONE), TWO), [Health.DOWN, Health.GOOD]),
+        (tenant_of(TWO, errors={MI_1: UNAVAILABLE}), [Health.UNKNOWN, Health.GOOD]),
+        (without_primary(), [Health.DOWN, Health.DOWN]),
+        (None, [Health.UNKNOWN, Health.UNKNOWN]),
+    ],
+    ids=["healthy", "no key", "unread", "no primary", "no reading"],
+)
+def test_a_saved_result_shows_as_working_only_what_the_present_confirms(tenant, expected):
+    rows = [ResourceRow((name,), ("hr",), Health.GOOD, "online") for name in ("mi-1", "mi-2")]
+    saved = Overview("recovered", Health.GOOD, "2 of 2 databases online.", rows, {}, (), ())
+    outages = list_outages(tenant) if tenant else []
+
+    shown = with_present(saved, rows, outages, list_unconfirmed(rows, tenant))
+
+    assert [row.health for row in shown.rows] == expected
+    assert (shown.health, bool(shown.counts)) == (min(expected), min(expected) is Health.GOOD)
