@@ -322,6 +322,7 @@ def format_code_reference(code: str) -> str:
 _CLASS_COLOURS: Final = {
     "drill": "blue",
     "incident": "red",
+    "planned change": "green",
     "routine": "cyan",
     "tabletop": "magenta",
 }

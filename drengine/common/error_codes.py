@@ -33,8 +33,8 @@ EXIT_CODES: Final[Mapping[str, str]] = {
     "9": "The verification of evidence or a journal failed. Do not rely on that evidence or"
     " journal.",
     "10": "The run finished, but an objective or a criterion was missed. The last lines of the"
-    " output show by how much it was missed, and which parts took the time. From 'check': there"
-    " are findings, or keys are unusable.",
+    " output show by how much it was missed, and which parts took the time. From 'recover': an"
+    " outage is left. From 'check' and 'scan': there are findings, or keys are unusable.",
     "11": "The run was rolled back. The report lists what was kept.",
     "12": "An outcome is unknown: a request may have taken effect, and nothing more was sent."
     " Check it in Azure, then 'drengine resolve'. From 'check --probe': a read has failed.",

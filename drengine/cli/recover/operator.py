@@ -36,6 +36,7 @@ from drengine.engine.state.run import TO_KIT, RunState
 from drengine.estate.recovery.outside_work import PresentState
 from drengine.host.reporter import SILENT
 from drengine.kit.journals import CopyHead
+from drengine.recover.incident.make_room import offer_to_cancel_planned_work
 from drengine.recover.incident.operator import MissingKeyChoice
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.incident.wrap_up import write_final_report
@@ -225,6 +226,7 @@ class TerminalOperator(TerminalPlanner):
             sign_in = self.sign_in if self.has_auth else replace(self.sign_in, kind=None)
             start = None
             kit_access = self.access
+        offer_to_cancel_planned_work(self.home, self, run, Terminal(self.home))
         note_run(self.home.folder, run_id, command_arguments())
         self._stop = StopOnSignals()
         result = drive(
@@ -384,8 +386,8 @@ class TerminalOperator(TerminalPlanner):
                 session,
                 view,
                 ended,
-                down,
                 report,
+                down=down,
                 verbose=self.verbose,
                 has_failed=has_failed,
                 init_command=format_init(recovery) if self.is_without_kit else "",

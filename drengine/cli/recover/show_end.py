@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from drengine.cli import output
 from drengine.cli.layout import LabelRow, current_layout
@@ -33,14 +34,16 @@ from drengine.runs.status.overview import build_overview
 from drengine.runs.status.result import RunResult, verdict_of
 from drengine.runs.status.view import RunView, read_run
 
+_NOTHING_DOWN: Final = StillDown()
+
 
 def show_end(
     session: RecoverySession,
     view: RunView,
     ended: RunResult,
-    down: StillDown,
     report: Path | None = None,
     *,
+    down: StillDown = _NOTHING_DOWN,
     verbose: bool,
     has_failed: bool = False,
     init_command: str = "",

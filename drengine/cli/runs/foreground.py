@@ -233,7 +233,7 @@ def show_result(
         return
     view = with_kit(store, view)
     show_practice(view)
-    banner = output.banner(str(state.run_class), lab=view.lab)
+    banner = output.banner(view.class_label, lab=view.lab)
     output.say()
     is_brief = sys.stdout.isatty() and not verbose  # a log must have the details
     overview = read_overview(store, view, result.evidence) if is_brief else None

@@ -16,6 +16,7 @@ from drengine.recover.incident.changed_inputs import confirm_new_exclusion, warn
 from drengine.recover.incident.open_repairs import VAULT_INPUT
 from drengine.recover.incident.operator import Operator
 from drengine.recover.planner.find_options import RecoverRequest
+from drengine.recover.planner.found_loss import add_causes
 from drengine.recover.planner.options import REPAIR_VAULT
 from drengine.recover.planner.vault_outages import VaultState
 from drengine.runs.decisions.control import cancel_run
@@ -41,6 +42,7 @@ def request_repair(request: RecoverRequest, vault: VaultState) -> PlanRequest:
         noticed_at=utc_text(vault.reading.read_ms),
         noticed_by=BY_RECOVER,
     )
+    loss = add_causes(loss, vault.diagnosis, vault.changes)
     planned = PlanRequest(source, request.run_class, inputs, request.about, loss=loss)
     if request.kit is None:
         return planned
