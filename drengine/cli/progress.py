@@ -31,6 +31,8 @@ from drengine.common.json_values import mapping
 from drengine.common.text import clock_ms, one_line
 from drengine.common.times import instant_ms
 from drengine.common.unexpected import report_if_unexpected, tolerate_unreadable
+from drengine.engine.core.retry import resume_hint
+from drengine.engine.state.read_traits import commands_of_error
 from drengine.engine.state.records import Record, is_version_note
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import RunState, RunStatus
@@ -50,7 +52,7 @@ from drengine.runs.status.auto_heal import (
 from drengine.runs.status.board import phase_board, phases_of
 from drengine.runs.status.events import Event, Events, condense_event
 from drengine.runs.status.kit_view import with_kit
-from drengine.runs.status.notices import lost_listener_lines
+from drengine.runs.status.notices import lost_listener_lines, stuck_steps
 from drengine.runs.status.remedies import list_remedies
 from drengine.runs.status.view import RunView
 from drengine.runs.status.wait_lines import OFFLINE_TRANSFER, describe_needed
@@ -79,6 +81,8 @@ _LOST_GROUP_RULE: Final = "T02"
 class Lines(Events):
     """Prints one line for each event, for pipes, CI and screen readers."""
 
+    _class_label = ""
+
     def listen(self, state: RunState, record: Record) -> None:
         """Print a line for a record, if it is an event that people should see."""
         self.show(state, record, self.event(state, record))
@@ -97,7 +101,8 @@ class Lines(Events):
 
     def _print_line(self, state: RunState, record: Record, text: str) -> None:
         """Print `text` after the run's class and the time from the run's start to the record."""
-        label = output.banner(str(state.run_class), lab=bool(state.first_record["cloud"]["lab"]))
+        is_lab = bool(state.first_record["cloud"]["lab"])
+        label = output.banner(self._class_label or str(state.run_class), lab=is_lab)
         elapsed = clock_ms(record.at_ms - (self._since_ms or 0))
         output.say(f"{label} {elapsed} {one_line(text)}")
 
@@ -113,6 +118,7 @@ class RunLines(Lines):
     def __init__(self, view: RunView, since_ms: int | None, *, stays: bool, verbose: bool) -> None:
         super().__init__(since_ms, poll_limits(view.plan))
         self._view = view
+        self._class_label = view.class_label
         self._stays = stays
         self._verbose = verbose
         self._printed_texts: list[str] = []
@@ -146,17 +152,15 @@ class RunLines(Lines):
 
         Texts that already applied at the previous call aren't repeated.
         """
-        texts = ["\n".join(need) for need in describe_needed(self._view)]
+        texts = ["\n".join(need) for need in describe_needed(self._view) if self._is_due(need)]
         if self._stays:
             texts += _awaited_commands(self._view, verbose=self._verbose)
-        output.say_wrapped(filter(self._should_print, texts))
+        output.say_wrapped(text for text in texts if text not in self._printed_texts)
         self._printed_texts = texts
 
-    def _should_print(self, text: str) -> bool:
-        """Return whether to print a text. A run's exchange folder is named once per command."""
-        if text.startswith(OFFLINE_TRANSFER):
-            return output.mark_if_new(text)
-        return text not in self._printed_texts
+    def _is_due(self, need: tuple[str, ...]) -> bool:
+        """Return whether a block may be printed. An exchange folder is named once per command."""
+        return OFFLINE_TRANSFER not in need or output.mark_if_new(need)
 
 
 class PhaseLines(RunLines):
@@ -224,6 +228,17 @@ def _show_remedies(view: RunView, record: Record, *, with_hints: bool) -> None:
     output.say_wrapped(filter(output.mark_if_new, lines))
 
 
+def show_remedies_after_stop(view: RunView) -> None:
+    """Print the remedies of the steps that have stopped a run, which a live board has no room for.
+
+    Commands that the run's `Next:` lines have are left to those.
+    """
+    for state, _, error in stuck_steps(view):
+        in_next_lines = (resume_hint(state.run), *commands_of_error(error))
+        hints = (line for line in error["hint"].splitlines() if line not in in_next_lines)
+        output.say_wrapped(one_line(f"→ {line}") for line in hints)
+
+
 def _show_step_warnings(view: RunView, state: RunState, record: Record, *, is_brief: bool) -> None:
     """If the record says that a step has succeeded, print its warnings that are new.
 
@@ -265,7 +280,7 @@ def _brief_warning_lines(view: RunView, finding: Mapping[str, Any]) -> list[str]
     caution = caution_of(finding)
     if not caution.concerns(Audience.OPERATOR):
         return []
-    return [unseen.summary for unseen in output.unseen([caution])] if caution.brief else None
+    return [unseen.summary for unseen in output.unseen([caution])] if caution.short else None
 
 
 def _find_silent_region(view: RunView) -> str:

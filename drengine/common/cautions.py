@@ -6,11 +6,13 @@ The record is named `Caution` because Python has taken `Warning`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Flag, StrEnum, auto
 from typing import Final
 
 from drengine.common.text import format_names
+
+LEAVE_INSTANCES: Final = "Don't restart, scale or fail over the instances."
 
 
 class Audience(Flag):
@@ -28,6 +30,7 @@ class Cause(StrEnum):
     FAILED_CHECK = "failed-check"
     DATA_LOSS = "data-loss"  # of data or of keys
     DROPPED_SECONDARY = "dropped-secondary"
+    RETURNED_ACCESS = "returned-access"  # of a consumer that was revoked or excluded on purpose
     DEADLINE = "deadline"
     IRREVERSIBLE = "irreversible"
     BACKUP_AGE = "backup-age"
@@ -66,48 +69,43 @@ ALWAYS_SHOWN: Final = frozenset(Cause) - SHOWN_ONCE
 """The causes that are on the first screen of whoever decides, even if it grows."""
 
 
+_NEVER_COUNTED: Final = (Cause.RETURNED_ACCESS, Cause.UNSIGNED_VALUE, Cause.OTHER_ADMINISTRATOR)
+"""The causes whose subjects are all named, however many there are."""
+
+
 @dataclass(frozen=True, slots=True)
 class Caution:
-    """One warning.
+    """One warning, in the two wordings that its producer gave it. Both state the risk.
 
     Attributes:
         cause: None if it has no class, like a plugin's or an old run's. It is then shown.
-        text: whole sentences, without a symbol. The details show this.
-        brief: a shorter text for a first screen, if there is one.
-        subjects: the names that follow `brief` after a colon. Equal briefs share one list.
+        text: whole sentences, without a symbol. The details and logs show this.
+        short: the wording for a first screen, without explanations and commands. If it is empty,
+            every screen shows `text`.
+        subjects: the names that follow `short` after a colon. Equal wordings share one list.
         audience: narrows the audience of its cause. It can't hide a cause in `ALWAYS_SHOWN`.
-        statement: `text` without its explanation and commands, if it has any.
         rule: the rule that gave it, if any.
         count_note: for one of many routine items, the sentence that counts them all.
         is_remedy_due: Azure will refuse a step, so its remedy is shown like a failed check's.
-        gist: a few words for a screen that doesn't fit otherwise. With a cause they are a sentence.
-            Without one they name a topic, and the screen lists all such topics in one entry.
-        terse: a shorter sentence for a screen that doesn't fit even with gists.
     """
 
     cause: Cause | None
     text: str
-    brief: str = ""
+    short: str = ""
     subjects: tuple[str, ...] = ()
     audience: Audience = Audience.EVERYONE
-    statement: str = field(default="", compare=False)
     rule: str = field(default="", compare=False)
     count_note: str = field(default="", compare=False)
     is_remedy_due: bool = field(default=False, compare=False)
-    gist: str = field(default="", compare=False)
-    terse: str = field(default="", compare=False)
 
     @property
     def summary(self) -> str:
         """The text for a first screen."""
-        if self.brief and self.subjects:
-            return f"{self.brief}: {format_names(self.subjects)}."
-        return self.brief or self.text
-
-    @property
-    def sentence(self) -> str:
-        """The text for a first screen from which the reader can open the details."""
-        return min(self.summary, self.statement or self.summary, key=len)
+        if not (self.short and self.subjects):
+            return self.short or self.text
+        if self.cause in _NEVER_COUNTED:
+            return f"{self.short}: {', '.join(self.subjects)}."
+        return f"{self.short}: {format_names(self.subjects)}."
 
     @property
     def symbol(self) -> str:
@@ -127,7 +125,8 @@ def select_cautions(
 ) -> list[Caution]:
     """Return the entries of a reader's first screen: one for each cause, the gravest first.
 
-    Failed checks and warnings without a class stay separate, because each has its own remedy.
+    Failed checks and warnings without a class have their own remedies, so they share an entry only
+    if they have the same short wording.
 
     Parameters:
         covered: the causes that a row of the same screen already states.
@@ -137,7 +136,7 @@ def select_cautions(
     for cause in (*Cause, None):
         group = [caution for caution in relevant if caution.cause is cause]
         if cause in (Cause.FAILED_CHECK, None):
-            entries += group
+            entries += _merge_alike(group)
         elif group and cause not in covered:
             entries.append(_merge(group))
     return entries
@@ -147,19 +146,22 @@ def _merge(group: list[Caution]) -> Caution:
     """Return one entry for the warnings of one cause, which says each different thing once."""
     if len(group) == 1:
         return group[0]
-    texts = dict.fromkeys(caution.text for caution in group)
-    summary = _join_briefs((part.brief or part.text, part.subjects) for part in group)
-    statement = _join_briefs((part.brief or part.sentence, part.subjects) for part in group)
-    gist = _join_briefs((part.gist or part.brief or part.sentence, part.subjects) for part in group)
-    return Caution(group[0].cause, " ".join(texts), summary, statement=statement, gist=gist)
+    entries = _merge_alike(group)
+    text = " ".join(entry.text for entry in entries)
+    return Caution(group[0].cause, text, " ".join(entry.summary for entry in entries))
 
 
-def _join_briefs(briefs: Iterable[tuple[str, tuple[str, ...]]]) -> str:
-    """Return each different text once, with the names of all its subjects."""
-    subjects_by_brief: dict[str, list[str]] = {}
-    for brief, subjects in briefs:
-        subjects_by_brief.setdefault(brief, []).extend(subjects)
-    return " ".join(
-        Caution(None, "", brief, tuple(dict.fromkeys(subjects))).summary
-        for brief, subjects in subjects_by_brief.items()
-    )
+def _merge_alike(cautions: Iterable[Caution]) -> list[Caution]:
+    """Return one entry for each short wording, with all its subjects."""
+    groups: dict[str, list[Caution]] = {}
+    for caution in cautions:
+        groups.setdefault(caution.short or caution.text, []).append(caution)
+    return [
+        replace(
+            group[0],
+            # A fact and a rule may warn of the same subject. The rule comes last, and has advice.
+            text=" ".join({part.subjects or part.text: part.text for part in group}.values()),
+            subjects=tuple(dict.fromkeys(name for caution in group for name in caution.subjects)),
+        )
+        for group in groups.values()
+    ]

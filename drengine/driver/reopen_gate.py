@@ -12,6 +12,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 
+from drengine.actions.gate_wording.news import list_news
 from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, InputError
@@ -55,6 +56,15 @@ def describe_asking_again(active_run: RunContext, gate_id: str) -> dict[str, Any
         elif step_state.children or step_state.may_have_changed:
             begun.append(step.title or step.id)
     return {"why": why, "done": done, "begun": begun}
+
+
+def describe_news(active_run: RunContext, request: JsonObject) -> dict[str, list[str]]:
+    """Return the member of `asked_again` that says what is new; empty if the facts are the same."""
+    records = active_run.env.store.read(active_run.chain.run)
+    requests = [record.body for record in records if record.type is RecordType.GATE_REQUESTED]
+    earlier = [body for body in requests if body["step"] == request["step"]]
+    news = list_news(request, earlier[-1]) if earlier else []
+    return {"new": news} if news else {}
 
 
 def _why_voided(active_run: RunContext, gate_id: str) -> str | None:

@@ -45,7 +45,7 @@ ANSWERS_ALONE = {
     "Does your team have": "n",
     "Which HSM": "",
     "[Rr]egion of the new HSM": "westeurope",
-    "Start option 1": "y",
+    "Start option": "y",
     "Folder on another host": "",
     "Type approve, reject or details": "approve",
     "Who decides": "ines",
@@ -59,7 +59,7 @@ ANSWERS_OF_TEAM = {
     "optional": "",
     "Do you agree": "y",
     "Sign these changes": "y",
-    "Start option 1": "y",
+    "Start option": "y",
     "Approve as": "y",
     "Name of the witness": "olga",
     "Continue anyway": "y",
@@ -174,9 +174,9 @@ def test_another_disaster_gets_the_option_that_the_recovery_page_shows(reader, s
     write_estate, up, *_ = BREAK.splitlines()
     reader.type(f"{write_estate}; {up}; drengine lab disaster {disaster}")
     answers = {
-        "Is that region lost|Are its instances in": "y",
+        "Is that region lost|Are the instances in": "y",
         "Enter if unknown": "",
-        "Start option 1": "n",
+        "Start option": "n",
     }
 
     output = reader.type(CONTINUE, ANSWERS_ALONE | answers)
@@ -194,7 +194,7 @@ def test_a_deleted_vault_gets_the_screen_that_the_recovery_page_shows(reader):
     )
     reader.type(f"echo '{estate}' > lab.yaml; {up}; drengine lab disaster vault-deleted")
 
-    output = reader.type(CONTINUE, ANSWERS_ALONE | {"Start option 1": "n"})
+    output = reader.type(CONTINUE, ANSWERS_ALONE | {"Start option": "n"})
 
     reader.screens["vault"] = find_options(output).removesuffix(" n")
     reader.check_screens(("vault",))

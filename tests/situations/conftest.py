@@ -27,6 +27,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.skip(reason="make situations runs it"))
 
 
+@pytest.fixture(autouse=True)
+def _no_gate_hides_a_risk(asked_gates: set[str]) -> None:
+    """Have each request that a situation plays rendered at a terminal."""
+
+
 @pytest.fixture
 def hold(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest

@@ -50,7 +50,7 @@ class NightWithServers(Night):
         return done.stdout + done.stderr
 
     def operator(self):
-        answers = {"Start option 1": "y", "Your passphrase": PASS}
+        answers = {"Start option": "y", "Your passphrase": PASS}
         words = ("recover", "--input", f"target_hsm={NEW_HSM}")
         return self.open(AtTerminal, "olga", *words, answers=answers)
 
@@ -100,7 +100,7 @@ def test_a_rebuild_under_a_new_name_leads_to_the_scripts_of_each_server(tmp_path
 
         screen = " ".join(night.recover().said.split())
         assert "Don't restart or fail over the SQL Servers on SQL01\\PROD" in screen
-        assert screen.index("SQL Server") < screen.index("Start option 1")
+        assert screen.index("SQL Server") < screen.index("Start option")
         assert night.views()[0].protection.is_protected
         host = f"{NEW_HSM}.managedhsm.azure.net"
 

@@ -57,7 +57,7 @@ def type_card(night, card, *, has_key=True, **more_answers):
     environment["PATH"] = launcher.search_path()
     if has_key:
         shutil.copyfile(night.home.folder / "me/person.key", empty / "person.key")
-    answers = {"Start option 1": "y", "Your name": "dora", "reached at night": ""}
+    answers = {"Start option": "y", "Your name": "dora", "reached at night": ""}
     answers |= {"passphrase": PASS, **more_answers}
     return Shell(environment, commands_on(card, has_key=has_key), answers=answers, cwd=empty)
 

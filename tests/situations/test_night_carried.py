@@ -43,7 +43,7 @@ class NightOfOtto(Night):
 
     def operator(self):
         self.home = Home(self.folder / "otto/home", self.lab)
-        answers = {"Start option 1": "y", "Your passphrase": PASS}
+        answers = {"Start option": "y", "Your passphrase": PASS}
         return self.open(AtTerminal, "otto", "recover", answers=answers)
 
 

@@ -40,7 +40,7 @@ class CountedNight(Night):
         words, (_, empty) = self.do("olga", "people")["words"], self.place("empty")
         shutil.copy(self.home.folder / "me/person.key", empty)
         self.home = Home(empty / "home", self.lab)
-        answers = {"Start option 1": "y", "reached at night": "", "passphrase": PASS}
+        answers = {"Start option": "y", "reached at night": "", "passphrase": PASS}
         join = ("join", self.kit, "--words", words, "--key", "person.key")
         assert self.open(AtTerminal, "empty", *join, answers=answers).finish() == 0
         self.operator_terminal = self.open(AtTerminal, "empty", "recover", answers=answers)

@@ -29,7 +29,7 @@ class DeputyNight(Night):
         self.code = ""
 
     def operator(self):
-        answers = {"Start option 1": "y", "Create a new key": "y", "Your name": "dora"}
+        answers = {"Start option": "y", "Create a new key": "y", "Your name": "dora"}
         answers |= {"passphrase": PASS}
         words = ("recover", *self.card, "--input", f"target_hsm={TARGET}", "--input", "soak=0s")
         self.terminal = self.open(AtTerminal, "dora", *words, answers=answers)

@@ -149,7 +149,7 @@ class Night:
         """Let a test look at the incident before anyone answers."""
 
     def operator(self):
-        answers = {"Start option 1": "y", "Your passphrase": PASS}
+        answers = {"Start option": "y", "Your passphrase": PASS}
         return self.open(AtTerminal, "olga", "recover", answers=answers)
 
     def views(self):

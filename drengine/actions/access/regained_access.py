@@ -9,6 +9,7 @@ from drengine.common.text import format_names
 from drengine.estate.access.chain import AccessCause, GrantRole, Link
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.reading import ConsumerAccess, key_name
+from drengine.estate.access.revocations import Revocation
 
 
 def describe_regained_access(
@@ -19,7 +20,7 @@ def describe_regained_access(
         names = [
             revocation.access.name
             for revocation in left_out.revocations
-            if revocation.is_about(cause)
+            if revocation.is_about(cause) or _shares_identity(cause, revocation, excluded)
         ]
         if names:
             yield f"this undoes the intended revocation of {format_names(names)}: {cause.text}"
@@ -27,6 +28,17 @@ def describe_regained_access(
         if names:
             subject = f"although left out, {format_names(names)}"
             yield f"{subject} may regain access by the repair of this: {cause.text}"
+
+
+def _shares_identity(
+    cause: AccessCause, revocation: Revocation, left_out: Iterable[ConsumerAccess]
+) -> bool:
+    """Whether a repair grants a role to the identity that a revoked consumer has now."""
+    named = (
+        access for access in left_out if access.resource.id.lower() == revocation.access.consumer
+    )
+    principals = (access.principal.lower() for access in named)
+    return isinstance(cause.repair, GrantRole) and cause.repair.principal.lower() in principals
 
 
 def _may_share(cause: AccessCause, name: str, excluded: Iterable[ConsumerAccess]) -> bool:

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import product
 from typing import Any, Final, cast
 
+from drengine.actions.access.returned_access import find_returned_access
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.consumers.find import find_predecessor_gaps, list_known_consumers, regions_of
 from drengine.actions.consumers.has_key import KeyStateReader
@@ -50,8 +51,9 @@ from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
 from drengine.engine.state.tasks import DATABASE_OWNER, LATE_SWITCH, UNTIL_SEARCHED, ManualTask
-from drengine.estate.access.left_out import LeftOut, ask_first_if_excluded
+from drengine.estate.access.left_out import LeftOut
 from drengine.estate.azure_resources import Consumer, FailoverGroup, Instance
+from drengine.estate.consumers.gaps import GAP_CAUSES, store_causes
 from drengine.estate.consumers.key_state import (
     Cause,
     HasKey,
@@ -458,7 +460,7 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualT
     people = consumers.get("people", []) if consumers else []
     recorded = inventory_if_any(ctx).get("consumers") or ()
     listed_for_switch = {str(listed["id"]).lower() for listed in (*people, *recorded)}
-    excluded = LeftOut.of_plan(ctx.requested).excluded
+    left_out = LeftOut.of_plan(ctx.requested)
     listed_for_region = {str(listed["id"]).lower() for listed in people}
 
     for consumer, state in result.consumers:
@@ -481,7 +483,7 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualT
             kinds=(CONSUMERS,),
             resource=consumer.id,
         )
-        yield ask_first_if_excluded(task, consumer.id, excluded)
+        yield left_out.ask_first(task, consumer.id)
 
 
 def _has_only_lost_keys(ctx: StepContext, seen: InstanceWithKeys) -> bool:
@@ -684,9 +686,12 @@ class ProveUsers(SearchUsers):
             "subscriptions": len(result.search.subscriptions),
             **_evidence_for_times(ctx, result),
         }
-        revoked = [row for row in rows.values() if row.state.cause is Cause.REVOKED]
+        if result.gaps:
+            evidence[GAP_CAUSES] = store_causes(result.gaps)
+        revoked, revoke_again = await _describe_left_out(ctx, rows.values())
+        tasks += revoke_again
         if revoked:
-            evidence["revoked"] = [f"{row.name}: {row.state.reason}" for row in revoked]
+            evidence["revoked"] = revoked
         if lost_databases := _count_written_off_databases(ctx):
             evidence[WRITTEN_OFF_DATABASES] = lost_databases
         if partners := dict(_find_serving_partners(ctx)):
@@ -706,6 +711,24 @@ class ProveUsers(SearchUsers):
             findings.append(warn(_RULE, f"{text} {format_names(unread_servers)}"))
         outputs = task_outputs(ctx, tasks) if tasks else {}
         return Verified((*findings, *_gap_findings(result)), outputs, evidence)
+
+
+async def _describe_left_out(
+    ctx: StepContext, rows: Collection[_EvidenceRow]
+) -> tuple[list[str], list[ManualTask]]:
+    """Return a sentence for each consumer that is left out, and tasks for access that is back."""
+    left_out = LeftOut.of_plan(ctx.requested)
+    texts, tasks = {}, []
+    for row in rows:
+        if row.state.cause is Cause.REVOKED:
+            texts[row.id.lower()] = f"{row.name}: {row.state.reason}"
+        elif row.state.answer is HasKey.YES and is_among(row.id, left_out.excluded):
+            texts[row.id.lower()] = f"{row.name} has its key, although the run left it out"
+    for revocation in left_out.revocations:
+        if task := await find_returned_access(ctx, revocation):
+            texts[revocation.access.consumer] = task.text
+            tasks.append(task)
+    return list(texts.values()), tasks
 
 
 def _count_written_off_databases(ctx: StepContext) -> dict[str, int]:

@@ -70,7 +70,7 @@ from drengine.runbook.types.catalogue import (
     Repeat,
     RequestKind,
 )
-from drengine.runbook.types.findings import BRIEF, block, ok, warn
+from drengine.runbook.types.findings import block, ok, warn
 from drengine.runbook.types.runbook import task_id
 
 _BUSY_STATES: Final = ("creating", "updating")
@@ -442,8 +442,8 @@ class ProveConsumer(ReadAction):
         lacks = "has no key" if state.answer is HasKey.NO else "may have no key"
         if state.cause is Cause.NOT_ONLINE:
             lacks = "is not recovered"
-        brief = f"{consumer.name} {lacks}: {state.reason}. See: drengine actions list"
-        finding = warn("consumer", f"{consumer.name}: {problem}", **{BRIEF: brief})
+        short = f"{consumer.name} {lacks}: {state.reason}. See: drengine actions list"
+        finding = warn("consumer", f"{consumer.name}: {problem}").in_short(short)
         return Verified((finding,), await _task_outputs(ctx, state, problem), evidence)
 
     def manual(self, ctx: StepContext) -> str:

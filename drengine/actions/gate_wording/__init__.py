@@ -2,6 +2,7 @@
 
 `describe_request` returns the record in `screen`. Each fact has a wording (`fact_wordings`), which
 yields the sentences of the details, and says with `abridge` what the first screen has instead.
+`news` compares a request with the last one, for a gate that asks again.
 """
 
 from drengine.actions.gate_wording.describe_request import describe_request

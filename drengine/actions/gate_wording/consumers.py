@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Final
 
+from drengine.actions.gate_wording.earlier_items import find_item_kind
 from drengine.actions.gate_wording.phrases import (
     bullets,
     describe_unchecked,
     format_activation,
     format_time,
     join_names,
+    list_regaining,
     name_many,
     resource_name,
 )
@@ -56,8 +57,6 @@ from drengine.estate.hsm.roles import BUILT_IN
 from drengine.estate.recovery.rows import abbreviate
 
 _MOST_LINES: Final = 12
-_KEY_VERSION: Final = re.compile(r"https://[^/\s]+/keys/([^/\s]+/[0-9a-f]{8})[0-9a-f]{24}")
-_ITEM_KIND: Final = re.compile(r".*\(id ([a-z-]+)-[0-9a-f]{8}\)", re.DOTALL)
 _ROUTINE_KINDS: Final = ("retention", "database-tags", "rotation", "server-rotation")
 """The changes that are repeated for each database or instance, and give no one any access."""
 
@@ -89,7 +88,7 @@ def describe_sql_groups(fact: GroupsToSwitch) -> Iterator[str]:
             "TDE protector of ", remarked, f": {_PROTECTOR_REMARKS.get(remark, remark)}."
         )
     if write_off := fact.get("written_off"):
-        reason = f" permanently lost. Reason: {write_off['reason'] or 'none given'}"
+        reason = f" lost. Reason: {write_off['reason'] or 'none given'}"
         yield name_many(
             "The operator has declared ", write_off["instances"], reason, Cause.WITHOUT_KEY
         )
@@ -104,7 +103,7 @@ def _describe_incomplete_group(group: GroupToSwitch) -> Iterator[str]:
         brief = "Could not be read, and not switched"
         yield abridge(sentence, Caution(Cause.WITHOUT_KEY, sentence, brief, (group["name"],)))
     partners = (
-        (group.get("written_off"), "is declared permanently lost"),
+        (group.get("written_off"), "is declared lost"),
         (group.get("elsewhere"), "is out of this run's reach"),
     )
     for missing, state in partners:
@@ -220,26 +219,34 @@ def describe_planned_repairs(fact: PlannedRepairs, principals: Principals) -> It
         removal = "remove it" if len(roles) == 1 else "remove them"
         yield as_change(f"- {grant}, and {removal} afterwards.", "+")
     if fact["consumers"]:
-        yield name_many("These known consumers regain access: ", fact["consumers"], ".")
+        yield list_regaining(fact["consumers"])
     if fact["unsigned"]:
-        unsigned = "NEW, not in the configuration that an owner signed: "
-        yield name_many(unsigned, fact["unsigned"], ".", Cause.UNSIGNED_VALUE)
+        unsigned = "NEW, not in the configuration that an owner signed"
+        yield as_caution(f"{unsigned}: {join_names(fact['unsigned'])}.", Cause.UNSIGNED_VALUE)
     if fact["unknown"]:
-        unknown = "The inventory doesn't know these principals, which get a role: "
-        yield name_many(unknown, fact["unknown"], ".", Cause.UNSIGNED_VALUE)
+        unknown = "The inventory doesn't know these principals, which get a role"
+        yield as_caution(f"{unknown}: {join_names(fact['unknown'])}.", Cause.UNSIGNED_VALUE)
 
 
 def list_repairs(requests: Sequence[AccessRepair], principals: Principals) -> Iterator[str]:
     """Yield a list item for each change of a key, local role or endpoint."""
-    repairs = [
-        (
-            "role for a consumer" if "grant" in repair else "",
-            as_change(f"- {text}", "~", terse=_KEY_VERSION.sub(r"\1", text)),
-        )
-        for repair in requests
-        for text in _describe_repair(repair, principals)
-    ]
-    yield from _sum_up(repairs)
+    lines = []
+    for repair in requests:
+        # Only a grant for a principal with a name may be counted.
+        is_routine = "grant" in repair and principals.has_name(repair["grant"][0])
+        kind = "role for a consumer" if is_routine else ""
+        version = repair.get("change", "")
+        texts = _describe_repair(repair, version, principals)
+        shorts = _describe_repair(repair, _shorten_version(version), principals)
+        for text, short in zip(texts, shorts, strict=True):
+            lines.append((kind, as_change(f"- {text}", "~", short)))
+    yield from _sum_up(lines)
+
+
+def _shorten_version(uri: str) -> str:
+    """Return the name of a key version's key, and the first digits of the version."""
+    key, _, version = uri.rpartition("/")
+    return f"{resource_name(key)}/{version[:8]}"
 
 
 def _sum_up(lines: Sequence[tuple[str, str]]) -> Iterator[str]:
@@ -260,12 +267,6 @@ def _sum_up(lines: Sequence[tuple[str, str]]) -> Iterator[str]:
         shown_kinds.add(kind)
 
 
-def _find_kind(text: str) -> str:
-    """Return the kind in an item's id, if it has one. The signed fact has it nowhere else."""
-    match = _ITEM_KIND.match(text)
-    return match[1] if match else ""
-
-
 def describe_revalidations(fact: PlannedRevalidations) -> Iterator[str]:
     """Yield which SQL Database servers the run revalidates."""
     if not fact["servers"]:
@@ -279,7 +280,7 @@ def describe_revalidations(fact: PlannedRevalidations) -> Iterator[str]:
     )
 
 
-def _describe_repair(repair: AccessRepair, principals: Principals) -> Iterator[str]:
+def _describe_repair(repair: AccessRepair, version: str, principals: Principals) -> Iterator[str]:
     if "grant" in repair:
         principal, scope = repair["grant"]
         yield f"Grant Crypto Service Encryption User on {scope} to {principals.name(principal)}."
@@ -288,16 +289,16 @@ def _describe_repair(repair: AccessRepair, principals: Principals) -> Iterator[s
     attributes = repair.get("attributes", {})
     if "enabled" in attributes:
         verb = "Enable" if attributes["enabled"] else "Disable"
-        yield f"{verb} the key version {repair['change']}."
+        yield f"{verb} the key version {version}."
     if expires := attributes.get("exp"):
         date = format_time(utc_seconds(1000 * expires))
-        yield f"Set the expiration date of {repair['change']} to {date}."
+        yield f"Set the expiration date of {version} to {date}."
     elif "exp" in attributes:
-        yield f"Extend the expiration date of the key version {repair['change']}."
+        yield f"Extend the expiration date of the key version {version}."
     if "nbf" in attributes:
-        yield f"Make the key version {repair['change']} valid from now on."
+        yield f"Make the key version {version} valid from now on."
     if "operations" in repair:
-        yield f"Permit {join_names(repair['operations'])} for the key version {repair['change']}."
+        yield f"Permit {join_names(repair['operations'])} for the key version {version}."
     if repair.get("zone"):
         endpoint = resource_name(repair["endpoint"])
         yield f"Create the DNS record of {endpoint} in {repair['zone']}, for all endpoints it had."
@@ -353,7 +354,8 @@ def describe_failovers(fact: list[GroupFailover]) -> Iterator[str]:
                 "The failover is FORCED: transactions that had not reached the secondary are"
                 " permanently lost."
             )
-            yield abridge(f"- {loss}", Caution(Cause.DATA_LOSS, loss, UNREPLICATED, group))
+            caution = Caution(Cause.DATA_LOSS, f"{failover['group']}: {loss}", UNREPLICATED, group)
+            yield abridge(f"- {loss}", caution)
         else:
             yield abridge("- The failover is planned: it synchronizes first, and loses no data.")
 
@@ -426,7 +428,7 @@ def describe_changes(fact: ChangesToMake, principals: Principals) -> Iterator[st
     """Yield the changes that a follow-up run makes, those it can't, and how to omit one."""
     if fact["changes"]:
         yield abridge(f"Changes to {fact['hsm']} and its consumers:")
-    changes = [(_find_kind(text), as_change(f"- {text}", "~")) for text in fact["changes"]]
+    changes = [(find_item_kind(text), as_change(f"- {text}", "~")) for text in fact["changes"]]
     yield from _sum_up([(kind if kind in _ROUTINE_KINDS else "", line) for kind, line in changes])
     if new := fact.get("new"):
         names = join_names(map(principals.name, new))
@@ -434,7 +436,7 @@ def describe_changes(fact: ChangesToMake, principals: Principals) -> Iterator[st
             f"NEW, not in the configuration that an owner signed: {names}.", Cause.UNSIGNED_VALUE
         )
     tasks = (f"Left as a manual task: {task}." for task in fact["left_to_people"])
-    yield from _sum_up([(_find_kind(task), as_caution(task, None)) for task in tasks])
+    yield from _sum_up([(find_item_kind(task), as_caution(task, None)) for task in tasks])
     yield (
         "To leave an item out, reject this request. The operator then starts again with"
         " --input accept_missing=ID, and the other changes still follow."

@@ -18,7 +18,6 @@ from drengine.actions.gate_wording.screen import (
 )
 from drengine.common.cautions import Cause, Caution
 from drengine.common.times import minutes
-from drengine.estate.differences.known_versions import remove_remarks
 from drengine.estate.recovery.loss_forecast import CACHED_KEY_LIMIT, KEY_STAYS_CACHED
 from drengine.runbook.types.gate_context import AskedAgain, GateContext
 from drengine.runbook.types.plan_summary import (
@@ -52,8 +51,10 @@ _COMMANDS: Final[Mapping[Literal["run", "check"], str]] = {
 
 
 def describe_asking_again(asked_again: AskedAgain) -> Iterator[str]:
-    """Yield why a gate asks again, and which of the steps behind it are done or have begun."""
+    """Yield what is new, why a gate asks again, and which later steps are done or begun."""
     reason = f"This approval is requested again: {asked_again['why'].removesuffix('.')}."
+    for sentence in asked_again.get("new", ()):
+        yield abridge(f"New since the last request: {sentence}", LabelledText("New", sentence))
     yield abridge(reason, LabelledText("Why", reason))
     done, begun = asked_again["done"], asked_again["begun"]
     if done:
@@ -99,18 +100,15 @@ def context_warnings(context: GateContext) -> Iterator[Caution]:
     overview: Mapping[str, Any] = context.get("overview") or {}
     yield from (Caution(Cause.LOCK_OUT, risk) for risk in overview.get("lock_out", ()))
     if overview.get("missing_keys"):
-        text = f"{overview['missing_keys']}."
-        yield Caution(Cause.DATA_LOSS, text, gist=remove_remarks(text))
+        yield Caution(Cause.DATA_LOSS, f"{overview['missing_keys']}.")
     if overview.get("opens_hsm"):
         yield Caution(Cause.ALL_NETWORKS, "The new HSM will be open to all networks.")
     if overview.get("uses_open_hsm"):
         yield Caution(Cause.ALL_NETWORKS, "The HSM that this run uses is open to all networks.")
     for member in context.get("unknown_members", ()):
         yield Caution(None, describe_unknown_member(member))
-    yield from (
-        Caution(Cause.UNSIGNED_VALUE, mark.sentence, f"{mark.sentence}.")
-        for mark in marks_in(context)
-    )
+    for mark in marks_in(context):
+        yield Caution(Cause.UNSIGNED_VALUE, mark.sentence, mark.heading, (mark.subject,))
     for option in context.get("ways", ()):
         if option["in_time"] and not option["chosen"]:
             timing = _describe_timing({**option, "in_time": None})

@@ -21,9 +21,9 @@ from drengine.actions.gate_wording.describe_fact import (
 )
 from drengine.actions.gate_wording.earlier_announcements import is_earlier_announcement
 from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS, choose_wording
-from drengine.actions.gate_wording.findings import caution_of, describe_finding
+from drengine.actions.gate_wording.findings import caution_of
 from drengine.actions.gate_wording.overview import describe_overview, format_heading
-from drengine.actions.gate_wording.phrases import bullets
+from drengine.actions.gate_wording.phrases import NAMES_WIDTH, bullets
 from drengine.actions.gate_wording.principals import Principals
 from drengine.actions.gate_wording.screen import (
     LABELS,
@@ -86,13 +86,11 @@ def describe_request(shown: Mapping[str, Any], asked: Asked) -> ApprovalScreen:
     for name in sorted(shown.keys() - _MEMBERS):
         lines += as_list(name, shown[name])
 
-    announced = [
-        describe_finding(finding, names) for finding in filter(_announces_change, findings)
-    ]
+    announced = [caution_of(finding, names) for finding in filter(_announces_change, findings)]
     note = f"Only the details list all {len(announced)} resources that the run creates."
-    for position, sentence in enumerate(announced):
-        change = ListedChange("+", sentence, count_note=note if position else "")
-        lines.append(abridge(sentence, change))
+    for position, entry in enumerate(announced):
+        change = ListedChange("+", entry.summary, count_note=note if position else "")
+        lines.append(abridge(entry.text, change))
     warnings += [Caution(Cause.UNVERIFIED_OPERATOR, text) for text in _unverified_warnings(shown)]
     warnings += [caution_of(finding, names) for finding in findings if finding["severity"] != "ok"]
     lines += _name_principals_of(findings, principals)
@@ -123,7 +121,7 @@ def _build_screen(
     return ApprovalScreen(
         heading=_make_printable(format_heading(context)),
         rows=_join_rows(overview_rows, parts),
-        terse_rows=_join_rows(overview_rows, parts, is_terse=True),
+        main_rows=_join_rows(overview_rows, parts, only_main=True),
         facts=tuple(map(_make_printable, facts)),
         changes=tuple(_sum_up_changes(parts)),
         cautions=tuple(map(_prepare_caution, cautions)),
@@ -133,11 +131,12 @@ def _build_screen(
         lines=tuple(map(_make_printable, lines)),
         warnings=tuple(map(_make_printable, dict.fromkeys(others))),
         failed_checks=tuple(map(_make_printable, failed)),
+        is_planned_change=overview.get("is_planned_change") is True,
     )
 
 
 def _join_rows(
-    overview_rows: list[LabelledText], parts: list[ScreenPart], *, is_terse: bool = False
+    overview_rows: list[LabelledText], parts: list[ScreenPart], *, only_main: bool = False
 ) -> tuple[tuple[str, str], ...]:
     """Return each label with its texts."""
     texts = {label: [row.text for row in overview_rows if row.label == label] for label in LABELS}
@@ -145,7 +144,7 @@ def _join_rows(
     for part in parts:
         if not isinstance(part, LabelledText) or (part.is_fallback and part.label in in_overview):
             continue
-        if not (is_terse and part.is_minor and texts[part.label]):
+        if not (only_main and part.is_minor and texts[part.label]):
             texts[part.label].append(part.text)
     return tuple((label, _make_printable(" ".join(row))) for label, row in texts.items() if row)
 
@@ -158,22 +157,25 @@ def _sum_up_changes(parts: list[ScreenPart]) -> Iterator[ListedChange]:
             names_by_change.setdefault(replace(part, names=()), []).extend(part.names)
     for change in sorted(names_by_change, key=lambda change: not change.is_irreversible):
         names = [*dict.fromkeys(names_by_change[change])]
-        listed = format_names(names) if change.is_irreversible else abbreviate(names)
-        text = f"{change.text}: {listed}" if names else change.text
-        yield replace(change, text=_make_printable(text))
+        text, short = change.text, change.short
+        if names:
+            text = f"{change.text}: {', '.join(names)}"
+            first = (
+                format_names(names) if change.is_irreversible else abbreviate(names, NAMES_WIDTH)
+            )
+            short = f"{change.text}: {first}"
+        yield replace(change, text=_make_printable(text), short=_make_printable(short))
 
 
 def _prepare_caution(caution: Caution) -> Caution:
-    """Make a warning printable. One without a class is shown to everyone, in its own words."""
-    text = _make_printable(caution.text)
-    statement, gist, terse = map(
-        _make_printable, (caution.statement, caution.gist, caution.summary)
+    """Make a warning printable. One without a class is shown to everyone."""
+    return replace(
+        caution,
+        text=_make_printable(caution.text),
+        short=_make_printable(caution.short),
+        subjects=tuple(map(_make_printable, caution.subjects)),
+        audience=caution.audience if caution.cause else Audience.EVERYONE,
     )
-    caution = replace(caution, statement=statement, gist=gist, terse=terse)
-    if caution.cause is None:
-        return replace(caution, text=text, brief="", subjects=(), audience=Audience.EVERYONE)
-    subjects = tuple(map(_make_printable, caution.subjects))
-    return replace(caution, text=text, brief=_make_printable(caution.brief), subjects=subjects)
 
 
 def _format_needs(shown: Mapping[str, Any]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from typing import Final
 
 from drengine.actions.gate_wording.phrases import format_time
 from drengine.actions.gate_wording.screen import LabelledText
@@ -10,6 +11,15 @@ from drengine.common.text import format_count, spell_ms
 from drengine.common.times import MINUTE_MS, instant_ms, minutes
 from drengine.estate.consumers.auto_heal import WINDOW_MS
 from drengine.runbook.types.gate_context import GateContext, GateDeadline, GateOverview
+
+_BEFORE_FAILOVER: Final = (
+    "both instances could use their TDE protector, they had linked the same keys, and the"
+    " replication was in sync. The run checks this again before it fails over."
+)
+_AFTER_FAILOVER: Final = (
+    "the new primary's databases were online, and the replication was in sync. The run checks the"
+    " keys again before it fails back."
+)
 
 
 def format_heading(context: GateContext) -> str:
@@ -37,6 +47,9 @@ def describe_overview(context: GateContext, facts: Collection[str]) -> Iterator[
         risk = " Later, databases may lose failover groups and restore history." if is_first else ""
         unless = ", unless the key stays cached" if deadline.get("may_be_cached") else ""
         yield LabelledText("Deadline", f"{_format_deadline(deadline)} (auto-heal){unless}.{risk}")
+    if checked := overview.get("checked"):
+        passed = _AFTER_FAILOVER if checked["is_after_failover"] else _BEFORE_FAILOVER
+        yield LabelledText("Checked", f"At {format_time(checked['at'])}, {passed}")
     if backup := overview.get("backup"):
         yield LabelledText("Backup", _format_age(backup["taken_at"], overview))
         if backup["newer"]:

@@ -6,14 +6,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from drengine.actions.gate_wording.principals import Principals
-from drengine.actions.gate_wording.screen import (
-    abridge,
-)
+from drengine.actions.gate_wording.screen import ListedChange, abridge
 from drengine.actions.rules.key_users import MISSED_CONSUMER
 from drengine.common.cautions import Cause, Caution
 from drengine.common.times import instant_ms, utc_text
-from drengine.estate.consumers.key_users import principal_of
+from drengine.estate.consumers.gaps import principal_of
 from drengine.estate.recovery.rows import abbreviate
+
+NAMES_WIDTH: Final = 60
+"""How many columns a list of names may take on a full screen."""
 
 _ACTIVATION: Final = {"Active": "active", "NotActivated": "not activated yet"}
 
@@ -34,8 +35,14 @@ def join_names(names: Iterable[str]) -> str:
 def name_many(before: str, names: Sequence[str], after: str, cause: Cause | None = None) -> str:
     """Return a sentence around names that the first screen sums up. A `cause` makes it warn."""
     sentence = f"{before}{join_names(names)}{after}"
-    brief = f"{before}{abbreviate(names)}{after}"
-    return abridge(sentence, Caution(cause, sentence, brief) if cause else brief)
+    short = f"{before}{abbreviate(names, NAMES_WIDTH)}{after}"
+    return abridge(sentence, Caution(cause, sentence, short) if cause else short)
+
+
+def list_regaining(consumers: Sequence[str]) -> str:
+    """Return the sentence that names the consumers for which a repair restores access."""
+    change = ListedChange("+", "These known consumers regain access", tuple(consumers))
+    return abridge(f"{change.text}: {join_names(consumers)}.", change)
 
 
 def bullets(heading: str, texts: Iterable[str]) -> Iterator[str]:

@@ -71,6 +71,10 @@ class Principals:
             return f"{_quote(principal)} ({name})"
         return _quote(principal)
 
+    def has_name(self, principal: str) -> bool:
+        """Whether anything but its id is known of a principal."""
+        return principal.lower() in self._known or principal.lower() in self._confirmed
+
     def is_operator(self, principal: str) -> bool:
         """Whether a principal is the one who drives the run."""
         return self._confirmed.get(principal.lower()) == _CONFIRMED["operator"]

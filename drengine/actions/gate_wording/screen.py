@@ -9,7 +9,9 @@ from typing import Final, Literal, TypeAlias, get_args
 from drengine.common.cautions import Cause, Caution
 
 Sign: TypeAlias = Literal["+", "-", "~"]
-Label: TypeAlias = Literal["Why", "Deadline", "Backup", "Target", "Domain", "Blob"]
+Label: TypeAlias = Literal[
+    "New", "Why", "Deadline", "Backup", "Target", "Domain", "Blob", "Checked"
+]
 LABELS: Final[tuple[Label, ...]] = get_args(Label)
 
 
@@ -33,7 +35,8 @@ class ListedChange:
 
     Only a change with a `count_note`, which counts all of its kind, may be left to the details,
     or a role with a `known_holder`: the name of a principal whose identity is certain.
-    A full screen shows `terse` instead of `text`, if the change has it.
+    A full screen shows `short` instead of `text`, if the change has it. It has only the first
+    `names`.
     """
 
     sign: Sign
@@ -42,7 +45,7 @@ class ListedChange:
     is_irreversible: bool = False
     count_note: str = ""
     known_holder: str = ""
-    terse: str = ""
+    short: str = ""
 
 
 ScreenPart: TypeAlias = LabelledText | ListedChange | Caution | Cause | str
@@ -70,9 +73,9 @@ def as_caution(sentence: str, cause: Cause | None) -> Abridged:
     return abridge(sentence, Caution(cause, sentence))
 
 
-def as_change(sentence: str, sign: Sign, terse: str = "") -> Abridged:
+def as_change(sentence: str, sign: Sign, short: str = "") -> Abridged:
     """Return a sentence or list item that the first screen has among its changes."""
-    return abridge(sentence, ListedChange(sign, sentence.removeprefix("- "), terse=terse))
+    return abridge(sentence, ListedChange(sign, sentence.removeprefix("- "), short=short))
 
 
 def as_countable(line: str, count_note: str) -> Abridged:
@@ -97,7 +100,7 @@ class ApprovalScreen:
     Each text is one line without control characters. Items of a nested list are indented.
 
     Attributes:
-        terse_rows: the rows without their minor texts.
+        main_rows: the rows without their minor texts.
         facts: the sentences that no row, change or warning replaces.
         cautions: the warnings for every audience; `select_cautions` chooses among them.
         needs: who must approve, and how many checks have passed.
@@ -106,7 +109,7 @@ class ApprovalScreen:
 
     heading: str
     rows: tuple[tuple[str, str], ...]
-    terse_rows: tuple[tuple[str, str], ...]
+    main_rows: tuple[tuple[str, str], ...]
     facts: tuple[str, ...]
     changes: tuple[ListedChange, ...]
     cautions: tuple[Caution, ...]
@@ -116,6 +119,7 @@ class ApprovalScreen:
     lines: tuple[str, ...]
     warnings: tuple[str, ...]
     failed_checks: tuple[str, ...]
+    is_planned_change: bool = False
 
     def lines_with_symbols(self) -> Iterator[str]:
         """Yield the details; warnings and failed checks get their symbols."""

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.actions.gate_wording.consumers import list_repairs
-from drengine.actions.gate_wording.phrases import format_time, name_many
+from drengine.actions.gate_wording.phrases import format_time, list_regaining
 from drengine.actions.gate_wording.principals import Principals
 from drengine.actions.gate_wording.screen import ListedChange, abridge, as_caution, as_change
 from drengine.actions.shapes.vault_repair import VaultRepairs
+from drengine.estate.access.vault_reading import name_permissions
 
 _REVIVES: Final = (
     "The undelete revives every secret, certificate and access policy of the vault. Its role"
@@ -32,17 +33,24 @@ def describe_vault_repairs(fact: VaultRepairs, principals: Principals) -> Iterat
             yield as_change(f"- Undelete {fact['vault']}, deleted on {deleted_at}.", "+")
             yield as_caution(_REVIVES, None)
         elif "vault_policy" in change:
-            text = "Add get, wrapKey and unwrapKey on ALL keys to the access policy of"
-            yield _list_grant(text, principals.name(change["vault_policy"]))
+            permissions = name_permissions(change.get("permissions", ()))
+            text = f"Add {permissions} on ALL keys to the access policy of"
+            yield _list_grant(text, change["vault_policy"], principals)
         elif "vault_grant" in change:
             principal, scope = change["vault_grant"]
             key = scope.rpartition("/")[2]
             text = f"{condition}Grant Crypto Service Encryption User on the key {key} to"
-            yield _list_grant(text, principals.name(principal))
+            yield _list_grant(text, principal, principals)
     yield from list_repairs(changes, principals)
     if fact["consumers"]:
-        yield name_many("These known consumers regain access: ", fact["consumers"], ".")
+        yield list_regaining(fact["consumers"])
 
 
-def _list_grant(text: str, holder: str) -> str:
-    return abridge(f"- {text} {holder}.", ListedChange("+", text, (holder,)))
+def _list_grant(text: str, principal: str, principals: Principals) -> str:
+    """Return a grant. Only a principal with a name shares a list that a full screen may count."""
+    holder = principals.name(principal)
+    if principals.has_name(principal):
+        return abridge(f"- {text} {holder}.", ListedChange("+", text, (holder,)))
+    return abridge(
+        f"- {text} {holder}.", ListedChange("+", f"{text} the UNKNOWN principal {holder}")
+    )

@@ -36,9 +36,9 @@ from drengine.actions.lookup.target import (
     target_hsm,
     was_sent,
 )
+from drengine.actions.rules.earlier_problems import UNKNOWN_ADMINISTRATORS
 from drengine.actions.rules.target import (
     INSTEAD_OF_ADOPTING,
-    UNKNOWN_ADMINISTRATORS,
     UNKNOWN_DOMAIN,
 )
 from drengine.actions.shapes.hsm_facts import HsmToAdopt

@@ -11,6 +11,7 @@ from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
 from drengine.common.shell import command
 from drengine.engine.state.tasks import DATABASE_OWNER, ManualTask
+from drengine.estate.access.left_out import LeftOut
 from drengine.estate.api_versions import SQL
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import Remedy
@@ -67,13 +68,14 @@ def stopped_task(ctx: StepContext, instance_id: str, key_uri: str) -> ManualTask
     """Return the manual task that a run leaves for a stopped instance."""
     remedy = remedy_for_stopped(instance_id, key_uri, ctx.target, ctx.where.subscription)
     name = short_name(instance_id)
-    return ManualTask(
+    task = ManualTask(
         task_id("stopped-instance", instance_id, key_uri, ctx.target.name),
         DATABASE_OWNER,
         f"{name} is stopped; {remedy.advice}",
         remedy.command,
         resource=instance_id,
     )
+    return LeftOut.of_plan(ctx.requested).ask_first(task, instance_id)
 
 
 def revalidate_instance_command(instance_id: str) -> str:

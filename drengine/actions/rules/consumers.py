@@ -106,7 +106,10 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     names_by_kind = _group((consumer["kind"], consumer["name"]) for consumer in switched)
     advice = "Switch them manually. The run lists the commands when it ends."
     findings = [
-        warn(rule, f"{format_names(names)}: {why}", advice) for why, names in names_by_why.items()
+        warn(rule, f"{format_names(names)}: {why}", advice).in_short(
+            "These must be switched manually", names
+        )
+        for why, names in names_by_why.items()
     ]
     findings += switch_after_loss_warnings(rule, names_by_kind, _IF_REFUSED)
     findings += [
@@ -121,10 +124,12 @@ def consumers_can_switch(facts: JsonObject, ctx: RuleContext) -> Findings:
     disk_sets = [consumer for consumer in in_plan if kind_of(consumer["type"]) is KINDS[DISK_SET]]
     if len(disk_sets) > 1 and not any(consumer["first"] for consumer in switched):
         text = f"none of {len(disk_sets)} disk encryption sets is switched before the others"
-        findings.append(warn(rule, text, _CHOOSE_FIRST_DISK_SET))
+        findings.append(warn(rule, text, _CHOOSE_FIRST_DISK_SET).in_short())
     if not switched and not ctx.plan.get("groups"):
         text = "nothing was found that a run can switch"
-        findings.append(warn(rule, text, "SQL Managed Instances are switched by sqlmi-repoint."))
+        findings.append(
+            warn(rule, text, "SQL Managed Instances are switched by sqlmi-repoint.").in_short()
+        )
     text = f"{format_count(len(switched), 'consumer is', 'consumers are')} switched"
     return tuple(findings) or (ok(rule, text),)
 
@@ -149,7 +154,7 @@ def new_address(facts: JsonObject, ctx: RuleContext) -> Findings:
         f" {source} is available, reject this run and rebuild the HSM under that name."
         f" To check the name: {command('az keyvault check-name --name {}', source)}"
     )
-    return (warn(NEW_ADDRESS, text, advice),)
+    return (warn(NEW_ADDRESS, text, advice).in_short(),)
 
 
 def _list_consumers(ctx: RuleContext) -> list[tuple[str, str]]:
@@ -185,7 +190,11 @@ def switch_after_loss_warnings(
         else:
             claim = f"it is not confirmed that {title} can be switched after a loss"
         text = f"{claim}. This affects {format_names(names)}. Reason: {kind.why} ({kind.page})"
-        warnings.append(warn(rule, text, advice or _WHILE_ALIVE))
+        warnings.append(
+            warn(rule, text, advice or _WHILE_ALIVE).in_short(
+                f"{claim[0].upper()}{claim[1:]}", names
+            )
+        )
     return warnings
 
 
@@ -214,7 +223,7 @@ def ekm_keys(facts: JsonObject, ctx: RuleContext) -> Findings:
     if servers["unread"]:
         advice = "Have someone compare them with the list, or ask for Managed HSM Crypto Auditor."
         text = f"the keys of {hsm} could not be listed: {servers['unread']}"
-        return (warn(rule, text, advice), *order)
+        return (warn(rule, text, advice).in_short(), *order)
     if servers["missing_keys"]:
         advice = "Restore the backup into it, or correct the list of instances and plan again."
         return (block(rule, f"{hsm} has no key {format_names(servers['missing_keys'])}", advice),)
@@ -241,7 +250,11 @@ def ekm_versions(facts: JsonObject, ctx: RuleContext) -> Findings:
     hsm = keys["hsm"]
     if keys["unread"]:
         text = f"the key versions of {hsm} were not checked: {keys['unread']}"
-        return (warn(rule, text, "The change script tries each key before it changes anything."),)
+        return (
+            warn(
+                rule, text, "The change script tries each key before it changes anything."
+            ).in_short(),
+        )
     if keys["unusable"]:
         advice = (
             "Don't restart the servers. Enable the version, restore a backup that has it, or"
@@ -252,7 +265,9 @@ def ekm_versions(facts: JsonObject, ctx: RuleContext) -> Findings:
         reasons = "; ".join(keys["doubtful"])
         text = f"an instance may use a version in {hsm} that isn't usable: {reasons}"
         return (
-            warn(rule, text, "If the change script then refuses, enable or extend the version."),
+            warn(
+                rule, text, "If the change script then refuses, enable or extend the version."
+            ).in_short(),
         )
     return (ok(rule, f"each listed key version is in {hsm}, and enabled"),)
 
@@ -266,7 +281,11 @@ def ekm_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
     hsm = roles["hsm"]
     if roles["unread"]:
         text = f"the roles of the servers in {hsm} were not checked: {roles['unread']}"
-        return (warn(rule, text, "Have an administrator of the HSM check them before a restart."),)
+        return (
+            warn(
+                rule, text, "Have an administrator of the HSM check them before a restart."
+            ).in_short(),
+        )
     if roles["missing"]:
         advice = (
             "Don't restart these servers until they have the role Managed HSM Crypto Service"

@@ -87,7 +87,7 @@ def failback_target(facts: JsonObject, ctx: RuleContext) -> Findings:
     if hsm["planned"] and hsm["is_newer"]:
         text = f"{name} was created after {hsm['source']}, and should be the original of the two"
         advice = "If they are swapped, plan again: source_hsm is the one that is used now."
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     if hsm["planned"]:
         return (ok(rule, f"{name} exists in {hsm['location']}"),)
     return (ok(rule, f"{name} is permanently lost: a new HSM is created"),)
@@ -129,7 +129,9 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         count = format_count(len(abandoned), "key version")
         text = f"{count} that only {target} has will be lost: {_format_versions(abandoned)}"
         findings.append(
-            warn(rule, text, "The plan abandons them (give_up_keys). The backup keeps them.")
+            warn(
+                rule, text, "The plan abandons them (give_up_keys). The backup keeps them."
+            ).in_short()
         )
     if changed := difference["changed"]:
         count = format_count(len(changed), "key version is", "key versions are")
@@ -141,7 +143,7 @@ def keys_kept(facts: JsonObject, ctx: RuleContext) -> Findings:
         count = format_count(len(roles), "role assignment")
         text = f"{count} that only {target} has will be lost, of: {format_names(principals)}"
         advice = f"Assign those that are still needed on {source} first: the backup has its roles."
-        findings.append(warn(rule, text, advice, **{PRINCIPALS: principals}))
+        findings.append(warn(rule, text, advice, **{PRINCIPALS: principals}).in_short())
     text = (
         f"{format_count(difference['common'], 'key version is', 'key versions are')} on both HSMs"
     )

@@ -25,7 +25,9 @@ from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import BRIEF, Finding, Findings, block, block_plan, ok, warn
 
 FAILOVER_GROUPS: Final = f"{DOCS}azure-sql/managed-instance/failover-group-sql-mi"
-UNREPLICATED: Final = "Unreplicated transactions (amount unknown) are permanently lost"
+UNREPLICATED: Final = (
+    "The FORCED failover loses all writes that weren't replicated yet (amount unknown) in"
+)
 _EARLIER_FAILOVER: Final = "earlier-failover"
 
 
@@ -192,7 +194,7 @@ def warn_of_dropped_copies(facts: JsonObject, ctx: RuleContext) -> Findings:
                 " primary lacks. A tag on the instance says that they may be lost permanently"
             )
             advice = "Reject unless the database owner has decided that."
-            findings.append(warn("reseed", text, advice))
+            findings.append(warn("reseed", text, advice).in_short())
         elif group.get("failed_over"):
             text = (
                 f"the failover group {name} has failed over and back. The activity log shows"
@@ -280,7 +282,7 @@ def _warn_of_unread(groups: Sequence[GroupHistory]) -> Finding:
         "Ask the database owner. After a forced failover, the former primary may have writes that"
         " the new one lacks.",
     )
-    brief = "Ask the database owner about any earlier forced failover"
+    brief = "An earlier forced failover may have left writes on a secondary. Ask the owner of"
     return warning.with_traits().caused_by(
         Cause.UNKNOWN_FAILOVER, brief, [group.name for group in groups]
     )

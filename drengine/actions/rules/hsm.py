@@ -43,6 +43,7 @@ from drengine.estate.inventory import RoleEntry, SecurityDomainEntry
 from drengine.estate.recovery.practice_steps import CREATE_SOURCE, LOSE_SOURCE
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import (
+    BRIEF,
     Finding,
     Findings,
     Refusal,
@@ -137,14 +138,21 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
             describe_silent_source(facts)
             or f"{listed} and the plan says that it is lost (written_off)",
             "If it comes back, two HSMs hold the same keys: stop, and decide which one to use.",
-            brief="Azure hasn't confirmed the loss.",
+            **{BRIEF: ""},  # the operator has just declared it lost
+        ).in_short(
+            f"If {name} comes back, two HSMs have the same keys. Azure hasn't confirmed its loss."
         )
         region = region_key(str(source.get("location") or ""))
         if not region or region_key(str(ctx.inputs.get("location"))) != region:
             return (still_listed,)
         text = f"the new HSM would be in {region}, as {name} is"
         advice = "If that region is lost, plan with another location."
-        return (still_listed, warn(rule, text, advice).with_gist("the new HSM's region"))
+        return (
+            still_listed,
+            warn(rule, text, advice).in_short(
+                f"The new HSM would be in {region}, which may be lost."
+            ),
+        )
     if source["exists"]:
         text = f"{name} exists and is {source['provisioning']}, {source['activation']}"
         advice = (
@@ -155,7 +163,7 @@ def source_not_recoverable(facts: JsonObject, ctx: RuleContext) -> Findings:
     if unknown := describe_unknown_source(facts):
         recover = _plan_recovery_command(name, ctx)
         advice = f"If it is only soft-deleted, recovering it is faster: {recover}"
-        return (warn(rule, unknown, advice),)
+        return (warn(rule, unknown, advice).in_short(),)
     return (ok(rule, f"{name} is neither active nor soft-deleted in any readable subscription"),)
 
 
@@ -331,7 +339,10 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Ask its custodians before it is uploaded, which cannot be undone. An inventory"
             " taken with --sd-file before a loss allows this check."
         )
-        brief = "Unconfirmed security domain: ask its custodians whether it fits this backup."
+        brief = (
+            "The security domain may not fit this backup, and its upload can't be undone."
+            " Ask its custodians."
+        )
         findings.append(warn(rule, text, advice).caused_by(Cause.UNCONFIRMED_DOMAIN, brief))
     elif recorded["sha256"] != domain["sha256"]:
         has_same_quorum = (
@@ -346,7 +357,9 @@ def domain_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = "Find the file that belongs to this HSM before anything is created."
             return (block(rule, text, advice),)
         text = "the file's bytes differ from the inventory's record, its custodians are the same"
-        findings.append(warn(rule, text, "It may be a later download of the same domain."))
+        findings.append(
+            warn(rule, text, "It may be a later download of the same domain.").in_short()
+        )
     # The input is either thumbprints, or a document that describes the new custodians.
     thumbprints = ctx.inputs.get("custodians")
     if isinstance(thumbprints, (list, tuple, str)):
@@ -412,7 +425,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     if original := planned.get("copy_of"):
         text = f"{listing['folder']} has the names and sizes of the one in {original}: it is a copy"
         advice = "The HSM checks its content during the restore."
-        findings.append(warn("H04", text, advice))
+        findings.append(warn("H04", text, advice).in_short())
     # Despite its name, this says that it is unknown whether there are external keys.
     if planned.get("external_keys"):
         text = (
@@ -423,7 +436,12 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             "They cannot be restored, and trying can leave the HSM degraded. Ask whoever created"
             " the keys. If the source still exists, take a new inventory."
         )
-        findings.append(warn("H04", text, advice))
+        findings.append(
+            warn("H04", text, advice).in_short(
+                "The backup may have external keys. They can't be restored,"
+                " and trying can degrade the HSM."
+            )
+        )
     findings += _backup_origin_warnings(source, planned)
     findings += _small_backup_warnings(planned)
     findings += _recent_backup_warnings(planned)
@@ -435,8 +453,8 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
             advice = f"Prefer one only if it was taken after {source} got its keys."
         else:
             advice = "The plan uses an older backup. Check that this is intended."
-        passed_over = warn("H04", text, advice).caused_by(Cause.NEWER_BACKUPS)
-        findings.append(passed_over.with_gist(f"The plan passes over {count}."))
+        short = f"The plan passes over {count}."
+        findings.append(warn("H04", text, advice).caused_by(Cause.NEWER_BACKUPS, short))
     return tuple(findings)
 
 
@@ -461,7 +479,11 @@ def _listing_findings(source: str, listing: FolderListing, planned: PlannedBacku
             " can't restore."
         )
         text = unlisted_text(folder) if listing.get(UNLISTED) else not_in_plan
-        findings.append(warn("H04", text, advice))
+        findings.append(
+            warn("H04", text, advice).in_short(
+                "The backup couldn't be checked: it may be missing, incomplete, empty or old."
+            )
+        )
     if doubt := planned.get("may_be_empty"):
         findings.append(warn("H04", *empty_backup_warning(source, folder, doubt)))
     # A warning, so that the HSM can be created and activated while the blobs are rehydrated.
@@ -472,7 +494,7 @@ def _listing_findings(source: str, listing: FolderListing, planned: PlannedBacku
             " the HSM can't restore an archived backup"
         )
         advice = rehydrate_advice(str(planned["container"]), folder)
-        findings.append(warn("H04", text, advice).refusing())
+        findings.append(warn("H04", text, advice).in_short().refusing())
     if findings:
         return findings
     return [
@@ -520,9 +542,13 @@ def _small_backup_warnings(planned: PlannedBackup) -> Findings:
     )
     if chosen in folders:
         advice = "No larger one is in the container: look in other places before you begin."
-        return (warn("H04", text, advice),)
+        return (warn("H04", text, advice).in_short(),)
     advice = f"If it is complete, because keys were purged, plan with backup={folders[0]}"
-    return (warn("H04", f"{text}; the previous backup, {chosen}, is used", advice),)
+    return (
+        warn("H04", f"{text}; the previous backup, {chosen}, is used", advice).in_short(
+            f"A newer backup is so small that it may be incomplete, so {chosen} is used."
+        ),
+    )
 
 
 def _recent_backup_warnings(planned: PlannedBackup) -> Findings:
@@ -534,7 +560,7 @@ def _recent_backup_warnings(planned: PlannedBackup) -> Findings:
         "Check that the job that took it succeeded. If it did not, plan with an older one:"
         " --input backup=FOLDER"
     )
-    return (warn("H04", text, advice),)
+    return (warn("H04", text, advice).in_short(),)
 
 
 def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
@@ -550,7 +576,11 @@ def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
         "Keys and instances added since are not in it: they can't be compared with their earlier"
         " state after the restore."
     )
-    return [warn("H04", text, advice)]
+    return [
+        warn("H04", text, advice).in_short(
+            f"{text.capitalize()}, so newer keys and instances can't be compared."
+        )
+    ]
 
 
 def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -577,7 +607,10 @@ def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
     text = f"the backup is {_format_age(age_ms)} older than the incident time in the plan ({began})"
     if isinstance(limit_ms, int) and age_ms > limit_ms:
         advice = "Anything created or changed since then is lost."
-        warning = warn("RPO", f"{text}, the objective is {_format_age(limit_ms)}", advice)
+        warning = warn("RPO", f"{text}, the objective is {_format_age(limit_ms)}", advice).in_short(
+            f"The backup is {_format_age(age_ms)} older than the incident"
+            f" (RPO {_format_age(limit_ms)}). Later changes are lost."
+        )
         return (warning.refusing(Refusal.POSSIBLE),)
     return (ok("RPO", text),)
 
@@ -634,7 +667,7 @@ def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = (
             "Ask the person who combined the key shares for it, and attach it before you approve."
         )
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     contributors, signed = len(ceremony["custodians"]), len(ceremony["signed"])
     transcript = f"transcript {ceremony['transcript'][:12]}…"
     if ceremony["form"] == "combine":
@@ -649,8 +682,7 @@ def blob_origin(facts: JsonObject, ctx: RuleContext) -> Findings:
         findings = [ok(rule, f"{text}; {transcript}")]
         if signed < contributors:
             findings.append(warn(rule, f"{contributors - signed} contributions are not signed"))
-    # A deviation begins with who noted it, which only matters if that was a person.
-    deviations = (text.removeprefix("drengine: ") for text in ceremony["deviations"])
+    deviations = ceremony["deviations"]  # each begins with who noted it
     findings += [
         warn(rule, f"deviation from the key ceremony's rules: {text}") for text in deviations
     ]
@@ -719,7 +751,7 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"LOCK-OUT RISK: after the restore this principal ({principal}) is not an administrator"
         )
         advice = f"Check that one of these can be reached: {names}."
-        findings.append(warn(rule, text + doubt, advice).caused_by(Cause.LOCK_OUT))
+        findings.append(warn(rule, text + doubt, advice).in_short().caused_by(Cause.LOCK_OUT))
     else:
         findings.append(ok(rule, f"{len(admins)} administrators remain, this principal among them"))
     may_use_keys = any(

@@ -35,7 +35,7 @@ def has_inventory(facts: JsonObject, ctx: RuleContext) -> Findings:
         " drengine/inventory/v1 FOLDER. Without one, the run only tests that the restored keys"
         " work."
     )
-    brief = "There is no inventory, so nothing can be compared with its state before the loss."
+    brief = "No inventory records the HSM, so the run can't tell whether keys or roles are missing."
     return (warn("compared", text, advice).caused_by(Cause.NO_INVENTORY, brief),)
 
 
@@ -62,14 +62,18 @@ def kept_values(facts: JsonObject, ctx: RuleContext) -> Findings:
     rule, findings = "kept-values", []
     if summary := facts["kept-values"]["summary"]:
         kept = warn(rule, summary, "The recovery doesn't know of later changes to these.")
-        findings.append(kept.with_gist("old values in the inventory"))
+        findings.append(
+            kept.in_short(
+                "Some of the inventory's values are from an earlier one, and may be outdated."
+            )
+        )
     if taken_at := facts["kept-values"].get("taken_late_at"):
         text = (
             f"the inventory of {taken_at} is from after the incident began, so it may include the"
             " damage or an intruder's changes"
         )
         advice = "Check each role, identity and network setting that this run takes from it."
-        findings.append(warn(rule, text, advice).with_traits(Trait.LATE_INVENTORY))
+        findings.append(warn(rule, text, advice).in_short().with_traits(Trait.LATE_INVENTORY))
     return tuple(findings)
 
 
@@ -106,10 +110,13 @@ def _creation_findings(planned: LikeSource, name: str, ctx: RuleContext) -> Iter
             yield warn(_LIKE_SOURCE, f"{text}, and its source had {recorded}", advice)
     for identity in planned.get("identities") or ():
         text = f"{name} gets its source's identity {identity}"
-        yield ok(_LIKE_SOURCE, text, **{ANNOUNCES: True})
+        short = f"{name} gets its source's identity {identity.rpartition('/')[2]}."
+        yield ok(_LIKE_SOURCE, text, **{ANNOUNCES: True}).in_short(short)
     for omitted in planned.get("left_out") or ():
         text = f"{name} doesn't get its source's identity {omitted['id']}: {omitted['why']}"
-        yield warn(_LIKE_SOURCE, text)
+        yield warn(_LIKE_SOURCE, text).in_short(
+            f"{name} doesn't get these identities of its source", [omitted["id"].rpartition("/")[2]]
+        )
 
 
 def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Finding]:
@@ -125,7 +132,9 @@ def _diagnostics_findings(diagnostics: JsonObject, name: str) -> Iterator[Findin
             if setting["commands"]:
                 advice += f" Once {name} exists, have someone run: {setting['commands']}"
             text = f"the run can't create {setting['title']}: {why}"
-            yield warn(_LIKE_SOURCE, text, advice).with_gist("a missing audit log")
+            yield warn(_LIKE_SOURCE, text, advice).in_short(
+                "The run can't create", [setting["title"]]
+            )
         else:
             text = f"before the security domain is uploaded, {name} gets {setting['title']}"
             yield ok(_LIKE_SOURCE, text, **{ANNOUNCES: True})
@@ -141,13 +150,13 @@ def unsigned_warnings(rule: str, ids: Iterable[str], ctx: RuleContext) -> Iterat
         is_resource = new_id.startswith("/")
         subject = new_id if is_resource else f"the principal {new_id}"
         mentions = {} if is_resource else {PRINCIPALS: [new_id]}
+        heading = f"NEW since an owner signed version {ctx.signed.version} of the recovery kit"
         yield warn(
             rule,
-            f"NEW since an owner signed version {ctx.signed.version} of the recovery kit:"
-            f" {subject}",
+            f"{heading}: {subject}",
             "Confirm that it belongs to your organization before you approve.",
             **mentions,
-        ).caused_by(Cause.UNSIGNED_VALUE)
+        ).caused_by(Cause.UNSIGNED_VALUE, heading, [subject])
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -8,7 +8,7 @@ from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.shell import command
 from drengine.common.text import format_names
-from drengine.runbook.types.findings import Findings, block, ok, warn
+from drengine.runbook.types.findings import Finding, Findings, block, ok, warn
 
 _RULE: Final = "key-access"
 
@@ -36,11 +36,7 @@ def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
 
     # The fact is what the run read at its start, so it still has the causes that the run removed.
     repairs = list(ctx.own_work.steps_with("sql.restore_access"))
-    warnings = tuple(
-        warn(_RULE, row["text"], row["advice"], **row["facts"])
-        for row in triage["warnings"]
-        if not (repairs and row["by_run"])
-    )
+    warnings = tuple(_warn_of(row) for row in triage["warnings"] if not (repairs and row["by_run"]))
     if any(step.is_done for step in repairs):
         return (*warnings, ok(_RULE, "this run has removed the causes that it can remove"))
     if triage["has_work"]:
@@ -50,6 +46,12 @@ def key_access(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (*warnings, ok(_RULE, f"{text} now: the run only revalidates it"))
     text = "no database is inaccessible for a key of this HSM, and no cause was found"
     return (*warnings, block(_RULE, text, "The run has nothing to repair."))
+
+
+def _warn_of(row: JsonObject) -> Finding:
+    warning = warn(_RULE, row["text"], row["advice"], **row["facts"])
+    # The advice on a cause is only its remedy, and the request lists the run's own changes.
+    return warning.in_short() if "access_cause" in row["facts"] else warning
 
 
 RULES: Final[tuple[Rule, ...]] = (

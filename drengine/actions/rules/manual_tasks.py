@@ -56,7 +56,7 @@ def all_is_restorable(facts: JsonObject, ctx: RuleContext) -> Findings:
                 _LEFT_TO_PEOPLE,
                 text,
                 "List the items that you no longer need in the input accept_missing.",
-            )
+            ).in_short()
         )
     findings += unsigned_warnings(_LEFT_TO_PEOPLE, changes.get("new", ()), ctx)
     return tuple(findings) or (

@@ -11,10 +11,10 @@ from drengine.actions.rules.roles import restriction_text
 from drengine.actions.shapes.network import PlannedNetwork
 from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Cause
-from drengine.common.text import format_first, format_names
+from drengine.common.text import format_names
 from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.runbook.types.catalogue import Needs
-from drengine.runbook.types.findings import ANNOUNCES, BRIEF, Finding, Findings, Refusal, ok, warn
+from drengine.runbook.types.findings import ANNOUNCES, Finding, Findings, Refusal, ok, warn
 
 _RULE: Final = "endpoints"
 _PUT_BACK: Final = "resources.put_back"
@@ -53,7 +53,7 @@ def _missing_endpoint_warnings(planned: JsonObject, ctx: RuleContext) -> Finding
     warnings = []
     for endpoint in planned["missing"]:
         text = f"{name} lacks {endpoint['title']}, so its consumers may not reach it"
-        warnings.append(warn(_RULE, text, endpoint["commands"]))
+        warnings.append(warn(_RULE, text, endpoint["commands"]).in_short())
     return tuple(warnings)
 
 
@@ -87,10 +87,12 @@ def _firewall_warnings(
             f"{text} until it has the endpoints of its source",
             "An instance that doesn't count as a trusted service, or has no route to the public"
             " address, can't be switched before its endpoint exists.",
-        )
+        ).in_short(f"Until {name} has its endpoints, an instance that it blocks can't be switched.")
     elif ctx.inputs.get("operator_addresses") and is_unknown:
         text = f"the run creates no private endpoint for {name}; a managed instance may need one"
-        yield warn(_RULE, text, "Create one, with its DNS record, in each instance's network.")
+        yield warn(
+            _RULE, text, "Create one, with its DNS record, in each instance's network."
+        ).in_short()
     firewall: Any = network["firewall"]
     if firewall is None and ctx.inputs.get("public_access") is not False:
         return
@@ -110,17 +112,19 @@ def _firewall_warnings(
         places = format_names(
             [Endpoint.from_json(endpoint).place for endpoint in network["endpoints"]]
         )
-        brief = f"This machine must reach {name} {' or '.join(routes)}."
-        yield warn(_RULE, f"{text} (in {places})", "If it can't, the run waits.", **{BRIEF: brief})
+        short = f"The run waits unless this machine can reach {name} {' or '.join(routes)}."
+        yield warn(_RULE, f"{text} (in {places})", "If it can't, the run waits.").in_short(short)
     elif allowed_addresses:
-        yield warn(_RULE, text, f"If it can't, the run waits. {_firewall_advice(ctx)}".strip())
+        yield warn(
+            _RULE, text, f"If it can't, the run waits. {_firewall_advice(ctx)}".strip()
+        ).in_short(f"The run waits unless this machine can reach {name} {routes[0]}.")
     else:
         text = f"{name} is private: the run waits until someone creates a private endpoint"
         text += " for this machine"
         if advice := _firewall_advice(ctx):
             # A first screen has no advice, and this machine's network may be in a lost region.
             text += ", unless it is planned with --input operator_addresses=ADDRESS"
-        yield warn(_RULE, text, advice)
+        yield warn(_RULE, text, advice).in_short()
 
 
 def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Finding]:
@@ -144,12 +148,12 @@ def _endpoint_findings(planned: JsonObject, ctx: RuleContext) -> Iterator[Findin
         f" HSM exists; `approve` needs a permission on the HSM. {_firewall_advice(ctx)}"
     )
     advice = advice.strip()
-    brief = f"The run {problem}: {format_first(planned['obstacles'])}. {advice}"
-    yield warn(_RULE, text, advice, **{BRIEF: brief}).refusing(Refusal.POSSIBLE)
+    short = f"The run {problem}, and waits for the network team. The details say why."
+    yield warn(_RULE, text, advice).in_short(short).refusing(Refusal.POSSIBLE)
     for endpoint in missing:
         if commands := endpoint["commands"]:
-            brief = f"To create {endpoint['title']}: {commands}"
-            yield warn(_RULE, f"to create {endpoint['title']}", commands, **{BRIEF: brief})
+            warning = warn(_RULE, f"to create {endpoint['title']}", commands)
+            yield warning.in_short("The details have the commands for the network team.")
 
 
 def _creation_finding(endpoint: JsonObject) -> Finding:
@@ -161,10 +165,14 @@ def _creation_finding(endpoint: JsonObject) -> Finding:
     title = endpoint["title"]
     if endpoint["why"]:
         text = f"the run can't create {title}: {endpoint['why']}"
-        return warn(_RULE, text, endpoint["commands"]).refusing(Refusal.POSSIBLE)
+        return (
+            warn(_RULE, text, endpoint["commands"])
+            .in_short("The run can't create these, and the details have the commands", [title])
+            .refusing(Refusal.POSSIBLE)
+        )
     if endpoint.get("deletes"):
         advice = "A disconnected endpoint can't work again, even if its HSM is recovered."
-        return warn(_RULE, f"the run creates {title}", advice)
+        return warn(_RULE, f"the run creates {title}", advice).in_short()
     if endpoint["replaces"]:
         return ok(
             _RULE, f"the run replaces a disconnected resource with {title}", **{ANNOUNCES: True}
@@ -180,7 +188,7 @@ def _target_lock_warnings(planned: JsonObject) -> Iterator[Finding]:
             " disconnected endpoint, so Azure may refuse to delete that endpoint"
         )
         _, advice = restriction_text(lock)
-        yield warn(_RULE, text, advice).refusing(Refusal.POSSIBLE)
+        yield warn(_RULE, text, advice).in_short().refusing(Refusal.POSSIBLE)
 
 
 def _manual_task_warnings(network: PlannedNetwork, ctx: RuleContext) -> Iterator[Finding]:
@@ -193,7 +201,9 @@ def _manual_task_warnings(network: PlannedNetwork, ctx: RuleContext) -> Iterator
         advice = f"Whatever used it needs another path to the HSM. {_firewall_advice(ctx)}".strip()
         if omitted["commands"]:
             advice += f"   Once that is possible, create it: {' && '.join(omitted['commands'])}"
-        yield warn(_RULE, text, advice)
+        yield warn(_RULE, text, advice).in_short(
+            f"The private endpoint {name} isn't created, so whatever used it can't reach the HSM."
+        )
     for endpoint in map(Endpoint.from_json, network["endpoints"]):
         if not endpoint.zones and not endpoint.records:
             yield warn(
@@ -202,7 +212,7 @@ def _manual_task_warnings(network: PlannedNetwork, ctx: RuleContext) -> Iterator
                 " private DNS zone had its address",
                 "If you run your own DNS servers, add the record once the endpoint exists. Its"
                 f" address: echo {endpoint.address_command()}",
-            )
+            ).in_short("No DNS record is known, so the run creates none for", [endpoint.name])
 
 
 def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Findings:
@@ -217,7 +227,9 @@ def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Find
             f"{name} is created without public access: this machine reaches it by a private"
             " endpoint only, and the run waits for one once the HSM is created"
         )
-        return (warn(_RULE, text, "Tell the network team now; the run lists the command."),)
+        return (
+            warn(_RULE, text, "Tell the network team now; the run lists the command.").in_short(),
+        )
     if before["needs_endpoint"] is None:
         return ()  # there is no inventory, which the rule `compared` reports
     if not before["needs_endpoint"]:
@@ -231,7 +243,11 @@ def _findings_without_network_plan(before: JsonObject, ctx: RuleContext) -> Find
         f"instances reached the lost HSM through private endpoints{former_endpoints}, and {name}"
         f" has none: its firewall {firewall_state} until one is approved"
     )
-    return (warn(_RULE, text, "Tell the network team now; the last step lists the commands."),)
+    return (
+        warn(
+            _RULE, text, "Tell the network team now; the last step lists the commands."
+        ).in_short(),
+    )
 
 
 RULES: Final[tuple[Rule, ...]] = (

@@ -46,7 +46,9 @@ def new_version_is_as_strong(facts: JsonObject, ctx: RuleContext) -> Findings:
                 f"the run uses the version {new['name']}, which it did not create: whoever"
                 " imported a version may know its private key"
             )
-            findings.append(warn(rule, text, f"Don't approve unless you know its origin. {advice}"))
+            findings.append(
+                warn(rule, text, f"Don't approve unless you know its origin. {advice}").in_short()
+            )
     if not replacement["old"]:
         text = "no version is known to be in use, so the new one was compared with nothing"
         findings.append(ok(rule, text))

@@ -15,9 +15,9 @@ from drengine.common.cautions import Cause
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.common.times import utc_seconds
+from drengine.estate.recovery.rows import abbreviate
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import (
-    BRIEF,
     Finding,
     Findings,
     Refusal,
@@ -86,13 +86,17 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
         return (block("H05", f"the identity {access['identity']} does not exist", advice),)
     if container.get("legal_hold"):
         text = "a legal hold keeps the container's blobs: whether HSMs back up to it is not known"
-        return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
+        return (
+            warn("H05", text, "Another container, with a copy of the backup, is safer.").in_short(),
+        )
     if container.get("immutable_versions"):
         text = (
             "versions of the container's blobs can be immutable (version-level immutability):"
             " whether HSMs back up to it is not known"
         )
-        return (warn("H05", text, "Another container, with a copy of the backup, is safer."),)
+        return (
+            warn("H05", text, "Another container, with a copy of the backup, is safer.").in_short(),
+        )
     if access.get("unread"):
         return (_warn_of_unread_identity(facts),)
     expires_ms = access.get("expires_ms")
@@ -102,7 +106,7 @@ def storage_reachable(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Azure requires 24 hours of validity at each backup and restore: use a SAS that"
             " expires later."
         )
-        return (warn("H05", text, advice),)
+        return (warn("H05", text, advice).in_short(),)
     how = {
         "sas": "a SAS with {rights}",
         "delegation": "a SAS with {rights} that the operator's sign-in makes",
@@ -118,12 +122,15 @@ def _warn_of_unread_identity(facts: JsonObject) -> Finding:
     status = facts.get("backup-identity", {}).get("unread_status")
     if status == _FORBIDDEN:
         text = f"whether identity {identity} exists is not known: {access['unread']}"
-        return warn("H05", text, f"Ask someone who may read it: az identity show --ids {identity}")
+        return warn(
+            "H05", text, f"Ask someone who may read it: az identity show --ids {identity}"
+        ).in_short()
     why = f"Azure responded with {status}" if status else "the request failed"
     warning = warn(
         "H05", f"whether identity {identity.rpartition('/')[2]} exists is not known: {why}"
     )
-    return warning.caused_by(Cause.UNCHECKED_SCOPE, "The backup identity is untested.")
+    short = "The restore may fail: the identity that reads the backup couldn't be checked."
+    return warning.caused_by(Cause.UNCHECKED_SCOPE, short)
 
 
 def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -139,7 +146,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
             " neither backed up nor restored"
         )
         advice = command("az storage account update --ids {} --bypass AzureServices", account["id"])
-        return (warn(rule, text, advice).refusing(Refusal.POSSIBLE),)
+        return (warn(rule, text, advice).in_short().refusing(Refusal.POSSIBLE),)
     if account.get("in_perimeter"):
         text = (
             "a network security perimeter decides who reaches the storage account, trusted services"
@@ -149,7 +156,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Add an inbound rule to the perimeter for the subscription of the HSM, and try a"
             " backup of another HSM there."
         )
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     if facts["storage-role"].get("has_condition"):
         text = (
             "it isn't known whether the backup identity may read and write the backups: its role"
@@ -159,7 +166,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Check that the condition allows the backup container, or assign the identity Storage"
             " Blob Data Contributor on that container without a condition."
         )
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     if facts["storage-role"]["writes"] is False:
         identity = ctx.inputs["storage_identity"]
         text = (
@@ -173,7 +180,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
             f" {account.get('id') or 'STORAGE_ACCOUNT'}   # PRINCIPAL: "
         )
         advice += command("az identity show --ids {} --query principalId", identity)
-        return (warn(rule, text, advice).refusing(Refusal.POSSIBLE),)
+        return (warn(rule, text, advice).in_short().refusing(Refusal.POSSIBLE),)
     if not ctx.inputs.get("storage_sas"):
         return (ok(rule, "the HSM reaches the storage by its managed identity"),)
     text = "the HSM reaches the storage by a SAS: that is deprecated, but still accepted"
@@ -182,7 +189,7 @@ def storage_by_identity(facts: JsonObject, ctx: RuleContext) -> Findings:
         " --storage-identity ID' prints the commands that set it up. Without one, set the input"
         " storage_identity."
     )
-    return (warn(rule, text, advice),)
+    return (warn(rule, text, advice).in_short(),)
 
 
 def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -206,13 +213,13 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
     if place["unread"] or not (place["registration"] and place["regions"]):
         why = place["unread"] or "its provider does not say"
         text = f"whether Managed HSMs may be created in {location} is not known: {why}"
-        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
+        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault").in_short())
     if location not in place["regions"]:
         text = f"Managed HSMs are not offered in {location or 'no region'} to this subscription"
         return (block(rule, text, f"Plan with one of: {', '.join(place['regions'])}"),)
     if place["registration"].lower() == "registering":
         text = "the provider Microsoft.KeyVault is being registered, region by region"
-        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault"))
+        return (group_exists, warn(rule, text, "az provider show -n Microsoft.KeyVault").in_short())
     count = (facts.get("target-neighbours") or {}).get("hsms", 0)
     if count >= _USUAL_QUOTA and not ctx.own_work.has_finished("hsm.create"):
         text = (
@@ -223,7 +230,14 @@ def placeable(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Have the quota raised, or plan with another region: Azure may refuse to create the"
             " HSM."
         )
-        return (group_exists, warn(rule, text, advice).refusing(Refusal.POSSIBLE))
+        return (
+            group_exists,
+            warn(rule, text, advice)
+            .in_short(
+                f"Azure may refuse the new HSM: the subscription already has {count} in {location}."
+            )
+            .refusing(Refusal.POSSIBLE),
+        )
     return (group_exists, ok(rule, f"Managed HSMs are offered in {location}"))
 
 
@@ -264,8 +278,8 @@ def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding
             "This can't be undone. If the run fails, the HSM stays; a rollback can only soft-delete"
             " it, and it is billed until its retention ends."
         )
-        brief = "Azure Policy requires purge protection: even a failed run's HSM stays billed."
-        yield warn(rule, text, advice, **{BRIEF: brief})
+        short = "Azure Policy requires purge protection, so even a failed run's HSM stays billed."
+        yield warn(rule, text, advice).in_short(short)
     if needing_protection := policies.get("for_purge_protection"):
         text = (
             f"an Azure Policy would deny {name}, because it has no purge protection:"
@@ -285,7 +299,14 @@ def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding
     denying = [policy for policy in policies["denying"] if policy not in (needing_protection or ())]
     if denying:
         text = f"an Azure Policy would deny {name}: {', '.join(denying)}"
-        yield warn(rule, text, _denial_advice(ctx, denying[0])).refusing()
+        yield (
+            warn(rule, text, _denial_advice(ctx, denying[0]))
+            .in_short(
+                f"An Azure Policy would deny {name}",
+                [policy.rpartition("/")[2] for policy in denying],
+            )
+            .refusing()
+        )
     elif unread := policies.get("unread"):
         text = f"whether an Azure Policy would deny {name} is not known: {unread}"
         yield warn(rule, text, "If one does, Azure refuses to create the HSM.").refusing(
@@ -326,7 +347,7 @@ def _tag_findings(policies: JsonObject) -> Iterator[Finding]:
         yield block_plan("new-hsm", f"the input tags has {problem}", "Plan again with other tags.")
     if left_out := policies.get("left_out_tags"):
         text = f"the new HSM doesn't get these tags of the source: {format_names(left_out)}"
-        yield warn("new-hsm", text, "The tags in the input tags are set first.")
+        yield warn("new-hsm", text, "The tags in the input tags are set first.").in_short()
 
 
 def _address_findings(ctx: RuleContext) -> Iterator[Finding]:
@@ -365,7 +386,7 @@ def same_geography(facts: JsonObject, ctx: RuleContext) -> Findings:
             " restores across geographies is not known"
         )
         advice = f"Choose a region of {source['geography']} if one is available."
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     return (ok(rule, f"source and target are in {target['geography']}"),)
 
 
@@ -398,14 +419,25 @@ def permission_findings(rights: JsonObject, rule: str) -> Findings:
             f"{_name_roles(scopes_by_action)}; a new role assignment takes minutes to apply. If you"
             " are eligible in PIM, activate the role."
         )
-        findings.append(warn(rule, text, advice).refusing())
+        findings.append(
+            warn(rule, text, advice)
+            .in_short(
+                "Azure will refuse a step, because this account may not do",
+                [f"{action} on {abbreviate(names)}"],
+            )
+            .refusing()
+        )
     if rights["unread"]:
         scope, why = rights["unread"][0]
         others = len(rights["unread"]) - 1
         more_scopes = f" and {others} more" if others else ""
         text = f"what {principal} may do on {scope}{more_scopes} is not known: {why}"
         advice = "az role assignment list --all --assignee PRINCIPAL"
-        findings.append(warn(rule, text, advice).refusing(Refusal.POSSIBLE))
+        findings.append(
+            warn(rule, text, advice)
+            .in_short("Azure may refuse a step: this account's permissions couldn't be read.")
+            .refusing(Refusal.POSSIBLE)
+        )
     if findings:
         return tuple(findings)
     scopes = format_count(rights["scopes"], "scope")

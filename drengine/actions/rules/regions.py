@@ -83,7 +83,10 @@ def _extension_warnings(hsm: RegionExtension) -> Findings:
             f"{region} is in {new_geography}, {name} in {old_geography}: its keys leave their"
             " geography"
         )
-        return (cost_warning, warn(rule, text, "Check your data residency requirements."))
+        return (
+            cost_warning,
+            warn(rule, text, "Check your data residency requirements.").in_short(),
+        )
     return (cost_warning,)
 
 

@@ -61,7 +61,7 @@ def removable(facts: JsonObject, ctx: RuleContext) -> Findings:
     if rights["unread"]:
         scope, why = rights["unread"][0]
         text = f"whether {principal} may delete and purge the HSM is not known; {scope}: {why}"
-        return (warn(rule, text, "az role assignment list --all --assignee PRINCIPAL"),)
+        return (warn(rule, text, "az role assignment list --all --assignee PRINCIPAL").in_short(),)
     return (ok(rule, f"{principal} may delete and purge the HSM"),)
 
 

@@ -90,7 +90,9 @@ def key_unused(facts: JsonObject, ctx: RuleContext) -> Findings:
             "the newest version of the key would be retired, and SQL accepts no older one as a new"
             " protector"
         )
-        findings.append(warn(rule, text, "If the key stays in use, create a newer version."))
+        findings.append(
+            warn(rule, text, "If the key stays in use, create a newer version.").in_short()
+        )
     linked = format_names(use["linked"]) or "none"
     return tuple(findings) or (ok(rule, f"nothing that was found needs it; linked at: {linked}"),)
 
@@ -220,7 +222,7 @@ def _ask_to_confirm_switches(last_switches: Mapping[str, str]) -> Iterator[Findi
             " would be lost"
         )
         advice = "If there was a later one, reject this request, and leave the key disabled."
-        yield warn("backups-expired", text, advice).caused_by(Cause.DATA_LOSS)
+        yield warn("backups-expired", text, advice).in_short().caused_by(Cause.DATA_LOSS)
 
 
 def logs_rewritten(facts: JsonObject, ctx: RuleContext) -> Findings:

@@ -77,16 +77,20 @@ def restriction_warnings(rights: JsonObject, rule: str) -> list[Finding]:
     warnings = []
     for restriction in restricted[:MAX_ROLES_SHOWN]:
         refusal = Refusal.POSSIBLE if restriction.get("may_be_excluded") else Refusal.CERTAIN
-        warnings.append(warn(rule, *restriction_text(restriction)).refusing(refusal))
+        warnings.append(warn(rule, *restriction_text(restriction)).in_short().refusing(refusal))
     unlisted_count = len(restricted) - MAX_ROLES_SHOWN
     if unlisted_count > 0:
         text = f"{unlisted_count} more locks or deny assignments refuse a step"
-        warnings.append(warn(rule, text, "List the locks of each subscription: az lock list"))
+        warnings.append(
+            warn(rule, text, "List the locks of each subscription: az lock list").in_short()
+        )
     if unread := rights.get("restrictions_unread"):
         subscriptions = format_names(sorted({subscription for subscription, _ in unread}))
         text = f"whether a lock or deny assignment refuses a step is not known in {subscriptions}"
         advice = "The role Reader on the subscription allows reading them."
-        warnings.append(warn(rule, f"{text}: {unread[0][1]}", advice).refusing(Refusal.POSSIBLE))
+        warnings.append(
+            warn(rule, f"{text}: {unread[0][1]}", advice).in_short().refusing(Refusal.POSSIBLE)
+        )
     return warnings
 
 
@@ -105,7 +109,7 @@ def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
             " can't be compared"
         )
         list_command = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
-        return (warn(rule, text, f"Review them: {list_command}"),)
+        return (warn(rule, text, f"Review them: {list_command}").in_short(),)
     if comparison["unread"]:
         return (warn(rule, f"the role assignments cannot be read: {comparison['unread']}"),)
     roles = comparison["roles"]
@@ -117,14 +121,14 @@ def unknown_roles(facts: JsonObject, ctx: RuleContext) -> Findings:
             rule,
             f"{principal} has the role {role_name(role)} at {scope}, which isn't in the inventory",
             ": ".join(advise_on_extra_role(comparison["hsm"], scope, role, principal)),
-        )
+        ).in_short()
         for scope, role, principal in roles[:MAX_ROLES_SHOWN]
     ]
     unlisted_count = len(roles) - MAX_ROLES_SHOWN
     if unlisted_count > 0:
         text = f"and {unlisted_count} more role assignments that aren't in the inventory"
         advice = command("az keyvault role assignment list --hsm-name {}", comparison["hsm"])
-        warnings.append(warn(rule, text, f"List them: {advice}"))
+        warnings.append(warn(rule, text, f"List them: {advice}").in_short())
     return tuple(warnings)
 
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of
 from drengine.common.azure_ids import comparable_uri
 from drengine.common.canonical_json import JsonObject
-from drengine.common.cautions import Cause
+from drengine.common.cautions import LEAVE_INSTANCES, Cause
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms, utc_seconds
@@ -39,6 +39,11 @@ KEY_LOST: Final = "key_lost_at"
 KEY_LOST_BY: Final = "key_lost_by"
 """The fact that replaces `KEY_LOST` while the activity log has only some of the databases."""
 
+_IF_LATE: Final = f"Failover groups, restore history and tags may be lost. {LEAVE_INSTANCES}"
+_ONLY_COPY: Final = (
+    "If a secondary loses its cached key before it is switched, its databases can't be brought"
+    " online again. This concerns"
+)
 KEEP_CACHED_KEY: Final = (
     "Do not fail over, restart or scale these instances: that loses the cached key, and databases"
     " that still work with it go down at once"
@@ -142,11 +147,11 @@ def _stopped_at_plan_findings(
                 " enabled"
             )
             advice = f"To retire the key in one run, start it and plan again: {start}"
-            findings.append(warn("stopped", text, advice))
+            findings.append(warn("stopped", text, advice).in_short())
         else:
             text += ": this run doesn't change it or wait for it"
             advice = f"It stays a manual task. To start it, which takes 20 minutes: {start}"
-            findings.append(warn("stopped", text, advice))
+            findings.append(warn("stopped", text, advice).in_short())
     return tuple(findings)
 
 
@@ -260,8 +265,7 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         if cached and not ctx.has_hsm_returned():
             count = format_count(len(cached), "instance has", "instances have")
             text = f"{count} only a cached key of the lost HSM"
-            brief = "Don't restart, scale or fail over the instances."
-            return (_warn_in_window(text).caused_by(Cause.CACHED_KEY, brief),)
+            return (_warn_in_window(text).caused_by(Cause.CACHED_KEY, LEAVE_INSTANCES),)
         subject = "no database that could be read" if losses.get("unchecked") else "no database"
         return (ok("T02", f"{subject} is inaccessible"),)
     text = f"{format_count(len(inaccessible), 'database is', 'databases are')} inaccessible"
@@ -310,7 +314,9 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         " once, because Azure may count from when a database became inaccessible."
         f" {KEEP_CACHED_KEY}"
     )
-    warning = warn("T02", text, advice, databases=first_names, **evidence)
+    warning = warn("T02", text, advice, databases=first_names, **evidence).in_short(
+        f"{text}. {_IF_LATE}"
+    )
     return (warning.with_traits(Trait.COUNTS_INACCESSIBLE),)
 
 
@@ -320,13 +326,16 @@ def _warn_past_window(text: str, **evidence: object) -> Finding:
         "The databases must now be revalidated. Check and rebuild where needed: failover"
         f" group settings, point-in-time restore history, database tags. {KEEP_CACHED_KEY}"
     )
-    warning = warn("T02", f"{text}, past the auto-heal window", advice, **evidence)
+    warning = warn("T02", f"{text}, past the auto-heal window", advice, **evidence).in_short(
+        f"{text}, past the auto-heal window. {_IF_LATE}"
+    )
     return warning.with_traits(Trait.COUNTS_INACCESSIBLE, Trait.PAST_AUTO_HEAL)
 
 
 def _warn_in_window(text: str, **evidence: object) -> Finding:
     """Return the warning about databases without their key that may still auto-heal."""
-    return warn("T02", text, KEEP_CACHED_KEY, **evidence).with_traits(Trait.COUNTS_INACCESSIBLE)
+    warning = warn("T02", text, KEEP_CACHED_KEY, **evidence).in_short(f"{text}. {LEAVE_INSTANCES}")
+    return warning.with_traits(Trait.COUNTS_INACCESSIBLE)
 
 
 def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -356,7 +365,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
         unreadable_names = _format_names([str(instance["name"]) for instance in unreadable])
         text = f"{unreadable_names} cannot be read now"
         advice = "If their region is gone, plan with written_off_instances"
-        findings.append(warn("switch", f"{text}: {unreadable[0]['unread']}", advice))
+        findings.append(warn("switch", f"{text}: {unreadable[0]['unread']}", advice).in_short())
     findings += [warn("switch", *_describe_unplanned(instance)) for instance in unplanned]
     findings += _partner_warnings(switch, ctx)
     findings += _coverage_warnings(switch)
@@ -372,7 +381,7 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
             "Have someone ready who may use the Azure portal: on each instance, under Transparent"
             " data encryption, 'Revalidate key' brings its databases back."
         )
-        findings.append(warn("switch", text, advice))
+        findings.append(warn("switch", text, advice).in_short())
     findings += _rotation_warnings(instances, _switched_instances(ctx))
     return tuple(findings) or (ok("switch", "no known problem blocks the switch"),)
 
@@ -394,7 +403,7 @@ def _role_limit_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
             " instances'"
             f" identities need, and {limit} are allowed"
         )
-        yield warn("switch", text, advice)
+        yield warn("switch", text, advice).in_short()
 
 
 def _partner_warnings(switch: Mapping[str, Any], ctx: RuleContext) -> Iterator[Finding]:
@@ -415,7 +424,9 @@ def _partner_warnings(switch: Mapping[str, Any], ctx: RuleContext) -> Iterator[F
             " az sql mi key create there, once the keys are restored. This run does not switch the"
             " partner's own protector: az sql mi tde-key set"
         )
-        yield warn("switch", text, advice)
+        yield warn("switch", text, advice).in_short(
+            f"{text}. SQL refuses the switch until that partner has the key linked, too."
+        )
     # `copies` are the secondaries whose primary the operator has declared permanently lost.
     for secondary in switch.get("copies") or ():
         primary = _instance_name({"id": secondary["partner"]})
@@ -424,10 +435,9 @@ def _partner_warnings(switch: Mapping[str, Any], ctx: RuleContext) -> Iterator[F
             f" {primary} is written off: once its databases lose their key, they can't be brought"
             " online again"
         )
-        warning = warn("switch", text, _advise_on_failover(secondary, ctx))
+        warning = warn("switch", text, _advise_on_failover(secondary, ctx)).in_short()
         if secondary["failover_group"] in ctx.planned_failovers():
-            brief = "Secondaries that lose their cached key stay offline"
-            warning = warning.caused_by(Cause.DATA_LOSS, brief, [secondary["failover_group"]])
+            warning = warning.caused_by(Cause.DATA_LOSS, _ONLY_COPY, [secondary["name"]])
         yield warning
 
 
@@ -452,7 +462,9 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
     if in_lost_region := switch["in_lost_region"]:
         text = f"{_format_names(in_lost_region)} are in the region of the HSM that was written off"
         advice = "If they are lost, too, the run waits for them: name them in written_off_instances"
-        yield warn("switch", text, advice).with_gist("instances that may be lost, too")
+        yield warn("switch", text, advice).in_short(
+            f"{text}. If they are lost, too, the run waits for them."
+        )
     # `unrecorded`: in the plan, but not in the inventory. `inventory` is the inventory's date.
     if missing := switch["unrecorded"]:
         text = f"the inventory of {switch['inventory']} lacks {_format_names(missing)}"
@@ -461,13 +473,13 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
     for role in switch.get("without_role") or ():
         text = f"the backup may have no role assignment for {role['name']}, and this run adds none"
         advice = f"After the restore, an HSM administrator runs: {role['command']}"
-        yield warn("switch", text, advice)
+        yield warn("switch", text, advice).in_short()
     # `gone`: in the inventory, but not in the plan.
     if gone := switch["gone"]:
         text = f"{_format_names(gone)} of the inventory use no key of the lost HSM now, or are gone"
         text += "; one that is still on an earlier HSM has no key, and needs a switch of its own"
         advice = "Nothing is done for them. If they are lost, name them: written_off_instances"
-        yield warn("switch", text, advice)
+        yield warn("switch", text, advice).in_short()
     if dropped := switch.get("dropped"):
         names = _format_names(dropped)
         text = f"the inventory has databases that their instances no longer list: {names}"

@@ -182,7 +182,7 @@ def catch_up_allowed(facts: JsonObject, ctx: RuleContext) -> Findings:
     if backup_at == standby["refreshed_at"] and not is_restored:
         text = f"{name} has already received the backup of {backup_at}"
         advice = "Restoring it again helps only if keys were deleted or changed on the standby."
-        findings.append(warn(rule, text, advice))
+        findings.append(warn(rule, text, advice).in_short())
     if deleted := standby["deleted"]:
         text = f"{name} has key versions that the inventory doesn't list: {format_names(deleted)}"
         advice = "If the backup lacks them, too, they remain only in the pre-restore backup."
@@ -262,7 +262,9 @@ def standby_ready(facts: JsonObject, ctx: RuleContext) -> Findings:
             " first, because that is refused once anything uses it: drengine explain"
             " mhsm-standby-catch-up"
         )
-        findings.append(warn(rule, text, advice))
+        findings.append(
+            warn(rule, text, advice).in_short(f"{text}. Consumers that need them get no key.")
+        )
     if standby["state"] == StandbyState.TAKEN_OVER and not _has_marked_takeover(ctx):
         text = f"{name} has taken over already, or a run has begun it"
         findings.append(warn(rule, text, "The run switches only what is not yet switched."))
@@ -291,7 +293,7 @@ def standby_responds(facts: JsonObject, ctx: RuleContext) -> Findings:
     if response["answers"]:
         return (ok(rule, f"{response['standby']} answers"),)
     text = f"{response['standby']} does not answer now: {response['why']}"
-    return (warn(rule, text, _WAITS_FOR_RESTORE),)
+    return (warn(rule, text, _WAITS_FOR_RESTORE).in_short(),)
 
 
 def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -311,7 +313,7 @@ def standby_needed(facts: JsonObject, ctx: RuleContext) -> Findings:
             ctx.run_class,
             source["name"],
         )
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     if source["exists"]:
         text = f"{source['name']} is listed as {source['provisioning']}, {source['activation']}"
         advice = "Switch only if its region is lost, its keys are wrong, or others control it."

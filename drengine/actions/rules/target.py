@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.actions.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
+from drengine.actions.rules.earlier_problems import is_about_administrators
 from drengine.actions.shapes.hsm_facts import CandidateHsm, HsmToAdopt, TargetHsm
 from drengine.common.addresses import hsm_name
 from drengine.common.canonical_json import JsonObject
@@ -32,7 +33,6 @@ INSTEAD_OF_CANDIDATE: Final = (
 )
 _CANDIDATE: Final = "candidate"
 UNKNOWN_DOMAIN: Final = "it has a security domain that run did not upload, so that it is not known"
-UNKNOWN_ADMINISTRATORS: Final = "may administer it, and that run did not ask for that"
 """Two of the `problems` in the fact `abandoned-hsm`. The second follows a list of principals."""
 
 
@@ -46,7 +46,7 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
     if candidate and str(check["live"]).lower() == candidate["id"].lower():
         text = f"{check['name']} was created outside drengine, and the run continues on it"
         advice = "A security officer approves that separately. If it has keys, nothing is restored."
-        return (warn(rule, text, advice),)
+        return (warn(rule, text, advice).in_short(),)
     adopted = ctx.plan.get("abandoned")
     if adopted and str(check["live"]).lower() == adopted["id"].lower():
         return (ok(rule, f"{check['name']} is taken by the HSM that this run adopts"),)
@@ -75,7 +75,9 @@ def name_available(facts: JsonObject, ctx: RuleContext) -> Findings:
                 rule,
                 text,
                 "If it is taken, Azure refuses to create the HSM, so choose an unusual name.",
-            ).with_gist("whether the name is free"),
+            ).in_short(
+                f"The name {check['name']} may be taken; Azure would then refuse the new HSM."
+            ),
         )
     if check["live"] or not check["free"]:
         why = check["message"] or check["reason"] or check["live"]
@@ -204,7 +206,7 @@ def _is_own_doing(problem: str, ctx: RuleContext) -> bool:
     if problem == UNKNOWN_DOMAIN:
         return ctx.own_work.has_acted("securitydomain.upload")
     # A restore replaces all role assignments with those of the backup.
-    return problem.endswith(UNKNOWN_ADMINISTRATORS) and ctx.own_work.has_finished("hsm.restore")
+    return is_about_administrators(problem) and ctx.own_work.has_finished("hsm.restore")
 
 
 def candidate_is_usable(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -232,17 +234,17 @@ def _candidate_differences(hsm: CandidateHsm) -> Iterator[Finding]:
     advice = f"Reject the adoption unless you know and trust them. {INSTEAD_OF_CANDIDATE}"
     if not source:
         text = f"nothing records the lost HSM's administrators and network, so those of {name}"
-        yield warn(_CANDIDATE, f"{text} were not compared", advice)
+        yield warn(_CANDIDATE, f"{text} were not compared", advice).in_short()
         return
     if strangers := hsm["strangers"]:
         text = f"{name} is administered by {format_names(strangers)}, which differs from {source}"
-        yield warn(_CANDIDATE, f"{text}. An administrator gets every key", advice)
+        yield warn(_CANDIDATE, f"{text}. An administrator gets every key", advice).in_short()
     if principals := hsm["new_principals"]:
         text = f"{name} has roles for {format_names(principals)}, which differs from {source}"
-        yield warn(_CANDIDATE, text, advice)
+        yield warn(_CANDIDATE, text, advice).in_short()
     if settings := hsm["new_network"]:
         text = f"the network of {name} differs from {source}: {format_names(settings)}"
-        yield warn(_CANDIDATE, text, "The run sets the inventory's firewall at its end.")
+        yield warn(_CANDIDATE, text, "The run sets the inventory's firewall at its end.").in_short()
 
 
 def _candidate_limits(hsm: CandidateHsm, ctx: RuleContext) -> Iterator[Finding]:
@@ -253,13 +255,17 @@ def _candidate_limits(hsm: CandidateHsm, ctx: RuleContext) -> Iterator[Finding]:
             f"without an inventory, it isn't proved that the keys that {name} has are the lost"
             " HSM's, or that none is missing"
         )
-        yield warn(_CANDIDATE, text, "The run only tests that they work.")
+        yield warn(_CANDIDATE, text, "The run only tests that they work.").in_short()
     planned, backup = ctx.plan.get("adopted_candidate"), ctx.plan.get("backup")
     if planned and planned.get("missing_keys"):
         folder = backup["folder"] if backup else ""
         versions = describe_missing_versions(planned["missing_keys"], folder)
         text = f"when the plan was created, {name} lacked these recorded key versions: {versions}"
-        yield warn(_CANDIDATE, text, f"This run restores none of them. {INSTEAD_OF_CANDIDATE}")
+        yield warn(
+            _CANDIDATE, text, f"This run restores none of them. {INSTEAD_OF_CANDIDATE}"
+        ).in_short(
+            f"{name} lacked these key versions, and this run doesn't restore them: {versions}."
+        )
     if stage in (Stage.EMPTY, Stage.ACTIVE):
         text = f"it isn't known whether {name} has the security domain of the lost HSM"
         yield warn(_CANDIDATE, text, "With another domain, Azure refuses the restore.")

@@ -50,7 +50,7 @@ def warn_of_denied_undelete(name: str, group: str, assignments: Sequence[str]) -
         f" {', '.join(assignments)}"
     )
     commands = "; ".join(list_exemption_commands(group, assignments))
-    return warn("recoverable", text, f"Have the resource group exempted: {commands}")
+    return warn("recoverable", text, f"Have the resource group exempted: {commands}").in_short()
 
 
 def list_exemption_commands(group: str, assignments: Iterable[str]) -> tuple[str, ...]:
@@ -94,7 +94,9 @@ def _soft_delete_findings(
             "who deleted it is not known: the activity log has no entry (it can be 20 minutes"
             " late), or you lack permission to read it"
         )
-        yield warn(rule, text, "Ask its administrators whether it was deleted on purpose.")
+        yield warn(
+            rule, text, "Ask its administrators whether it was deleted on purpose."
+        ).in_short()
 
 
 def is_recovered(facts: JsonObject, ctx: RuleContext) -> Findings:

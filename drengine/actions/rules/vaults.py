@@ -63,7 +63,7 @@ def _placement_findings(pair: VaultPairState, tenant: str) -> Iterator[Finding]:
                 "A version that one vault makes is missing in the other: rotate with"
                 " keyvault-pair-rotate, and remove the key's rotation policy."
             )
-            yield warn("vault-pair", text, advice)
+            yield warn("vault-pair", text, advice).in_short()
     for vault in (first, second):
         if not vault["lets_in"]:
             text = (

@@ -161,8 +161,8 @@ async def _read_first(ctx: StepContext) -> AccessReading:
 
 
 async def _read_excluded(ctx: StepContext, left_out: LeftOut) -> Sequence[ConsumerAccess]:
-    """Read the identities and keys of the consumers that are left out, if an input names any."""
-    if not left_out.excluded:
+    """Read the identities and keys of the consumers that are left out, if there are any."""
+    if not (left_out.excluded or left_out.revocations):
         return ()
     inventory = inventory_if_any(ctx)
     users = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory, quick=True)

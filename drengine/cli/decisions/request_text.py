@@ -13,14 +13,14 @@ from drengine.cli import output
 from drengine.cli.decision_screen import (
     LEAVE_INSTANCES,
     Detail,
+    choose_wording,
     fit_decision,
     pack_sentences,
-    shorten_ids,
-    word_cautions,
 )
 from drengine.cli.layout import LabelRow, Layout, current_layout
 from drengine.common.cautions import Audience, Cause, Caution, select_cautions
 from drengine.common.text import format_names, one_line
+from drengine.runbook.types.plan import PLANNED_CHANGE
 from drengine.runs.decisions.offline import RequestFile
 from drengine.runs.decisions.question import request_lines
 
@@ -63,17 +63,15 @@ def render_request(
         for_both = select_cautions(screen.cautions, Audience.EVERYONE)
         cautions = output.unseen(for_both, is_decision=True)
     footer: list[LabelRow] = [("Needs", screen.needs), ("Info only", [*unsigned])]
-    banner = output.banner(one_line(asked.run_class), lab=asked.lab)
+    class_label = PLANNED_CHANGE if screen.is_planned_change else one_line(asked.run_class)
+    banner = output.banner(class_label, lab=asked.lab)
     cloud = "" if asked.lab else " REAL AZURE "
 
     def render(layout: Layout, detail: Detail) -> list[str]:
         rows, facts, changes, warnings = screen.rows, screen.facts, screen.changes, cautions
-        if detail >= Detail.CONDENSED:
+        if detail is Detail.COUNTED:
             changes, warnings = _count_routine_items(changes, warnings)
-        if detail >= Detail.TERSE:
-            rows = tuple((label, shorten_ids(text)) for label, text in screen.terse_rows)
-            changes = tuple(_shorten_changes(changes))
-        if detail is Detail.PACKED:
+            rows, changes = screen.main_rows, tuple(_shorten_changes(changes))
             facts = tuple(pack_sentences(fact for fact in facts if fact != LOOKUP_HINT))
         return [
             *layout.text(f"{banner}{cloud} {screen.heading} ({asked.run} {asked.step})"),
@@ -101,14 +99,12 @@ def _count_routine_items(
 
 
 def _shorten_changes(changes: Sequence[ListedChange]) -> Iterator[ListedChange]:
-    """Yield the changes without the paths of ids, and count the roles of known principals."""
+    """Yield the changes in their short wording, and count the roles of known principals."""
     holders = [change.known_holder for change in changes if change.known_holder]
     is_counted = len(holders) > 1
     for change in changes:
-        if change.sign != "+":  # such as a command, which is never cut
-            yield replace(change, text=change.terse or change.text)
-        elif not (is_counted and change.known_holder):
-            yield replace(change, text=shorten_ids(change.text))
+        if not (is_counted and change.known_holder):
+            yield replace(change, text=change.short or change.text)
     if is_counted:
         names = format_names(list(dict.fromkeys(holders)))
         yield ListedChange("+", f"{len(holders)} more roles, listed in the details: {names}")
@@ -116,10 +112,13 @@ def _shorten_changes(changes: Sequence[ListedChange]) -> Iterator[ListedChange]:
 
 def _list_warnings(cautions: Sequence[Caution], detail: Detail) -> list[str]:
     """Return the warnings with their symbols. Those that have a class never share a row."""
-    worded = word_cautions(cautions, detail)
-    shared = [entry for entry in worded if detail is Detail.PACKED and not entry.cause]
-    alone = [f"{entry.symbol} {entry.summary}" for entry in worded if entry not in shared]
-    return [*alone, *(f"⚠ {text}" for text in pack_sentences(entry.summary for entry in shared))]
+    alone, shared = [], []
+    for caution in cautions:
+        if detail is Detail.COUNTED and not caution.cause:
+            shared.append(caution.summary)
+        else:
+            alone.append(f"{caution.symbol} {choose_wording(caution, detail)}")
+    return [*alone, *(f"⚠ {text}" for text in pack_sentences(dict.fromkeys(shared)))]
 
 
 def _list_reminders(screen: ApprovalScreen) -> list[LabelRow]:
@@ -127,7 +126,7 @@ def _list_reminders(screen: ApprovalScreen) -> list[LabelRow]:
     has_cached_key = deadline or Cause.CACHED_KEY in (caution.cause for caution in screen.cautions)
     permanent = [change.text for change in screen.changes if change.is_irreversible]
     permanent += [
-        caution.sentence for caution in screen.cautions if caution.cause is Cause.IRREVERSIBLE
+        caution.summary for caution in screen.cautions if caution.cause is Cause.IRREVERSIBLE
     ]
     return [
         ("Right now", LEAVE_INSTANCES if has_cached_key else ""),

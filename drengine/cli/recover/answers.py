@@ -28,7 +28,7 @@ from drengine.ceremony.domain_file import read_domain_file, split_reference
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.workers import hardening
 from drengine.cli import output
-from drengine.cli.asking import repeat_until_valid, show_mistake
+from drengine.cli.asking import open_question, repeat_until_valid, show_mistake, undisturbed
 from drengine.cli.ceremony.combine import one_machine_transcript
 from drengine.cli.ceremony.key_questions import unlock_key
 from drengine.cli.custodians import prompts
@@ -202,8 +202,10 @@ class _Answers:
 
     def _present_lines(self) -> list[str]:
         """Return what the run has read since it asked, and what is left of the auto-heal window."""
-        if not (self._present and self._present.hsm_state):
+        if not self._present:
             return []
+        if not self._present.hsm_state:
+            return list(self._present.other_outages)
         now_ms = self._home.clock().now_ms()
         estimate = estimate_for_run(self._view, now_ms)
         deadline = [forecast_line(estimate, now_ms)] if estimate else []
@@ -647,7 +649,8 @@ class _Prompt:
         hidden[tty.LFLAG] &= ~termios.ECHO
         termios.tcsetattr(sys.stdin, termios.TCSANOW, hidden)
         try:
-            secret = self._read_line(question)
+            with undisturbed():
+                secret = self._read_line(question)
         finally:
             termios.tcsetattr(sys.stdin, termios.TCSANOW, settings)
         output.say_to_stderr()
@@ -663,7 +666,7 @@ class _Prompt:
         text = output.fit_to_encoding(output.make_printable(f"{question}: "), sys.stderr)
         click.echo(text, nl=False, err=True)
         waited_seconds = 0.0
-        with closing(BelowPrompt()) as below:
+        with open_question(f"{question}: "), closing(BelowPrompt()) as below:
             while not has_input(_POLL_SECONDS):
                 self.check()
                 waited_seconds += _POLL_SECONDS

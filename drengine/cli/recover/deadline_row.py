@@ -6,7 +6,7 @@ from typing import Final
 
 from drengine.runs.status.auto_heal import AutoHealEstimate, format_deadline_time
 
-_IF_LATE: Final = "failover groups and restore history may be lost"
+_IF_LATE: Final = "may lose their failover groups and restore history"
 
 
 def describe_deadline(
@@ -14,12 +14,15 @@ def describe_deadline(
 ) -> str:
     """Return when auto-heal ends, and what may then be lost."""
     if estimate is None:
-        return f"30 min after the loss of key access. Then auto-heal ends, and {_IF_LATE}."
+        return f"30 min after the loss of the key. Databases that get it back later {_IF_LATE}."
     time = format_deadline_time(estimate, now_ms)
     if now_ms >= estimate.ends_ms:
-        text = f"Passed at {time}. Without auto-heal, {_IF_LATE}."
+        text = f"Auto-heal ended at {time}, so inaccessible databases {_IF_LATE}."
     else:
         left = f"{(estimate.ends_ms - now_ms) // 60_000} min left"
         earlier = " or earlier" if estimate.is_upper_bound else ""
-        text = f"{time} ({left}){earlier} for auto-heal; later, {_IF_LATE}."
+        text = (
+            f"Auto-heal ends at {time} ({left}){earlier}. Databases that get their key back later"
+            f" {_IF_LATE}."
+        )
     return f"{text} A cached key may allow more time." if may_be_cached else text

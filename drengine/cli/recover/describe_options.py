@@ -9,11 +9,12 @@ from typing import Any, Final
 
 from drengine.actions.hsm.network import is_private_hsm
 from drengine.actions.rules.sql import INACCESSIBLE
-from drengine.actions.shapes.plan import as_discovered
+from drengine.actions.shapes.plan import Discovered, as_discovered
 from drengine.cli.recover.deadline_row import describe_deadline
 from drengine.cli.recover.options_screen import OptionColumn, OptionsScreen
 from drengine.cli.recover.show_origins import describe_origins, find_restoring_part
 from drengine.cli.runs.write_plan import estimate_key_back, plan_cautions
+from drengine.common.azure_ids import region_key
 from drengine.common.cautions import Audience, Cause, Caution, select_cautions
 from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms, minutes
@@ -42,9 +43,13 @@ from drengine.runs.plans.make_plan import Planned
 from drengine.runs.status.auto_heal import AutoHealEstimate
 
 _NAMES_WIDTH: Final = 24
-_SUBJECTS_WIDTH: Final = 16
+_FAILOVERS_WIDTH: Final = 80
 _MOST_NAMES: Final = 4
-_IF_CACHED: Final = "in time only if the key stays cached"
+_IF_CACHED: Final = (
+    ". That is too late, unless the instances keep their cached key. Azure doesn't promise that."
+)
+_NAMES: Final = {TRIAGE: "Repair", UNDELETE: "Undelete", REBUILD: "Rebuild", FAIL_OVER: "Fail over"}
+INCOMPLETE_SEARCH: Final = "The search was incomplete, so more consumers may lack their key."
 _WRITTEN_OFF: Final = "Written off"
 _HEALS: Final = {
     "yes": "in time for auto-heal",
@@ -52,11 +57,11 @@ _HEALS: Final = {
     "no": "too late for auto-heal",
 }
 _SHORT_TITLES: Final = {
-    "Create the target HSM": "new HSM",
-    "Enable purge protection": "purge protection",
-    "Upload the security domain": "domain upload",
-    "Restore the source's backup": "restore",
-    "Fail the groups over": "failover",
+    "Create the target HSM": "creating the HSM",
+    "Enable purge protection": "its purge protection",
+    "Upload the security domain": "uploading the security domain",
+    "Restore the source's backup": "the restore",
+    "Fail the groups over": "the failover",
 }
 """Any other irreversible step, such as a company's own, is listed with its whole title."""
 
@@ -89,13 +94,16 @@ def describe_options(
     estimate = estimate_key_back(planned, now_ms) if has_deadline else None
     discovery = as_discovered(plan.root.discovery)
     has_rivals = len(situation.possible) > 1
-    columns = []
+    columns, says_cached = [], False
     for number, outcome in enumerate(situation.possible, 1):
-        title = f"Option {number}: {_format_title(outcome.option)}"
+        title = _format_title(outcome.option, has_rivals=has_rivals)
         takes_ms, target = outcome.key_back_after_ms, ""
         at_risk = outcome.at_risk
-        if outcome is expected:
+        if has_rivals:
+            title = f"Option {number}: {title}"
+        if has_rivals and outcome is expected:
             title += " (recommended)" if is_recommended and not planned.blocking else " (selected)"
+        if outcome is expected:
             # The run's progress continues the plan's estimate.
             takes_ms = estimate.at_ms - now_ms if estimate else takes_ms
             target = _describe_new_hsm(outcome.option, part) if part else ""
@@ -103,6 +111,7 @@ def describe_options(
                 at_risk = replace(at_risk, written_off=list_written_off(situation, discovery))
         refusal = _describe_refusal(planned, is_planned=outcome is expected)
         remark = _compare_with_deadline(outcome, takes_ms, estimate, now_ms, refusal)
+        says_cached |= remark == _IF_CACHED
         if outcome is expected and "denied_by" in (discovery.get("deleted") or ()):
             remark = ", plus the time for a policy exemption"
         consumers = _describe_consumers(
@@ -111,11 +120,12 @@ def describe_options(
             in_full=is_log,
             omitted="" if has_rivals or is_log else _WRITTEN_OFF,  # the rows at risk name them
         )
+        failovers = _describe_failovers(discovery) if outcome is expected else ""
         columns.append(
             OptionColumn(
                 title,
                 _describe_time(outcome, takes_ms, has_rivals=has_rivals) + remark,
-                _describe_changes(outcome.option, target),
+                _describe_changes(outcome.option, target, failovers),
                 consumers,
                 _describe_catch(outcome.option, has_rivals=has_rivals),
             )
@@ -126,15 +136,12 @@ def describe_options(
     origins = dict(describe_origins(situation, plan, inventory))
     if "Domain" in origins and not inventory:
         covered.add(Cause.UNCONFIRMED_DOMAIN)
-    if is_log:
-        cautions = [replace(caution, brief="", subjects=()) for caution in cautions]
     rows = list_rows_at_risk(situation, discovery, inventory, inaccessible)
     is_repair = situation.is_repair
     if is_repair:
         in_table = {links.consumer.name for links in situation.azure.diagnosis.chains}
         rows = [row for row in rows if not in_table.issuperset(row.resources)]
     shows_permanent = not is_repair or plan.summary["points_of_no_return"]
-    says_cached = any(_IF_CACHED in column.time for column in columns)
     may_be_cached = situation.proposal.lost.is_unresponsive and not says_cached
     deadline = describe_deadline(estimate, now_ms, may_be_cached=may_be_cached)
     return OptionsScreen(
@@ -145,7 +152,7 @@ def describe_options(
         origins=list(origins.items()),
         people=[", ".join(people)],
         estimate=expected.people.describe() if expected.people.runs else "",
-        cautions=select_cautions(_shorten_subjects(cautions), Audience.OPERATOR, covered=covered),
+        cautions=select_cautions(cautions, Audience.OPERATOR, covered=covered),
         permanent=_describe_permanent(plan) if shows_permanent else "",
         diagnosed=situation.azure if is_repair else None,
         is_log=is_log,
@@ -182,7 +189,7 @@ def describe_in_full(
         catches = (_describe_catch(option, has_rivals=len(possible) > 1), *outcome.failovers)
         columns.append(
             OptionColumn(
-                f"Option {number}: {option.title}",
+                f"Option {number}: {option.title}" if len(possible) > 1 else _format_title(option),
                 time,
                 _describe_changes(option, ""),
                 _describe_consumers(outcome, users, in_full=True),
@@ -190,16 +197,6 @@ def describe_in_full(
             )
         )
     return columns
-
-
-def _shorten_subjects(cautions: Sequence[Caution]) -> Iterator[Caution]:
-    """Yield the warnings with only their first names, so that a large estate adds no line."""
-    subjects: dict[str, list[str]] = {}
-    for caution in cautions:
-        subjects.setdefault(caution.brief, []).extend(caution.subjects)
-    for caution in cautions:
-        names = abbreviate(list(dict.fromkeys(subjects[caution.brief])), _SUBJECTS_WIDTH)
-        yield replace(caution, subjects=(names,)) if caution.subjects else caution
 
 
 def list_cautions(
@@ -212,10 +209,13 @@ def list_cautions(
     yield from of_plan
     yield from (Caution(None, failover) for failover in situation.expected.failovers)
     if situation.users.gaps:
-        yield Caution(Cause.UNCHECKED_SCOPE, "More consumers may exist.")
+        yield Caution(Cause.UNCHECKED_SCOPE, INCOMPLETE_SEARCH)
     part = find_restoring_part(situation.chosen, plan)
     if part and not inventory and Cause.LOCK_OUT not in causes:
-        yield Caution(Cause.LOCK_OUT, "The backup's roles are unknown, and may lock you out.")
+        yield Caution(
+            Cause.LOCK_OUT,
+            "The backup's role assignments are unknown, and may lock you out of the HSM.",
+        )
     admins: Any = (part or plan.root).inputs.get("admins") or ()
     if others := [admin for admin in admins if admin.lower() != plan.cloud.principal.lower()]:
         text = f"Other administrators of the new HSM: {format_names(others)}."
@@ -272,8 +272,12 @@ def _describe_time(outcome: OptionOutcome, takes_ms: int, *, has_rivals: bool) -
     takes, compared = minutes(takes_ms), minutes(outcome.key_back_after_ms)
     change = f"; first estimate: {compared}" if has_rivals and takes != compared else ""
     manual = ", plus the manual repair" if outcome.at_risk.needing_people else ""
-    time = f"about {takes} ({outcome.range_text.removesuffix(' min')}{change}){manual}"
-    return f"never lost; the failover takes {time}" if outcome.option.only_fails_over else time
+    time = f"about {takes} ({outcome.range_text}{change}){manual}"
+    return (
+        f"They were never lost. The failover takes {time}"
+        if outcome.option.only_fails_over
+        else time
+    )
 
 
 def _describe_refusal(planned: Planned | None, *, is_planned: bool) -> str:
@@ -306,24 +310,31 @@ def _compare_with_deadline(
     heals = _judge(outcome, takes_ms, estimate, now_ms)
     if heals == "no":
         if outcome.needs_cached_key:
-            return f": {_IF_CACHED}"
-        return f": {minutes(now_ms + takes_ms - estimate.ends_ms)} late"
+            return _IF_CACHED
+        return f": {minutes(now_ms + takes_ms - estimate.ends_ms)} too late"
     if refusal or outcome.at_risk.needing_people:
         return refusal
     if heals == "perhaps":
         return ": perhaps in time"
-    return (
-        ": in time, if only the HSM was deleted"
-        if outcome.option.runbook == UNDELETE
-        else ": in time"
-    )
+    condition = ", if only the HSM was deleted" if outcome.option.runbook == UNDELETE else ""
+    return f": in time{condition}"
 
 
-def _format_title(option: RecoveryOption) -> str:
+def name_option(situation: RecoverySituation) -> str:
+    """Return what the question before the start calls the planned option: its number, or a name."""
+    if len(situation.possible) > 1:
+        return str(situation.number)
+    option = situation.chosen
+    return f'"{_NAMES.get(option.runbook) or _format_title(option)}"'
+
+
+def _format_title(option: RecoveryOption, *, has_rivals: bool = True) -> str:
     if option.runbook == REBUILD and not option.candidate:
-        return "Rebuild, old name" if option.keeps_name else "Rebuild, new name"
-    if option.runbook == FAIL_OVER and option.rebuilds:
-        return "Rebuild it in another region"  # the row of changes has the failover
+        name = "old name" if option.keeps_name else "new name"
+        return f"Rebuild, {name}" if has_rivals else f"Rebuild the HSM under its {name}"
+    if option.runbook == FAIL_OVER and option.rebuilds:  # the row of changes has the failover
+        alternative = "" if has_rivals else ". To wait for the lost region instead, answer no."
+        return f"Rebuild the HSM in another region{alternative}"
     return option.title[:1].upper() + option.title[1:]
 
 
@@ -335,27 +346,44 @@ def _describe_new_hsm(option: RecoveryOption, part: PlanPart) -> str:
     place = f"in {part.inputs.get('location')}"
     network = as_discovered(part.discovery).get("network")
     if network and network["endpoints"]:
-        place += ", with private endpoint" if len(network["endpoints"]) == 1 else ", with endpoints"
-    return place if option.keeps_name else f"{part.inputs.get('target_hsm')} {place}"
+        place += f" with {format_count(len(network['endpoints']), 'private endpoint')}"
+    return f"{'the HSM' if option.keeps_name else part.inputs.get('target_hsm')} {place}"
 
 
-def _describe_changes(option: RecoveryOption, target: str) -> str:
-    """Return what an option changes. `target` names its new HSM, once it has been planned."""
-    if option.only_fails_over:
-        return "groups fail over; the HSM stays"
+def _describe_changes(option: RecoveryOption, target: str, failovers: str = "") -> str:
+    """Return what an option changes. `target` and `failovers` are known once it is planned."""
     if option.runbook == TRIAGE:
-        return "key access is repaired; the HSM stays"
+        return "repairs key access, and keeps the HSM"
+    if option.runbook == FAIL_OVER:
+        failovers = failovers or "FORCES the groups in the lost region over to their secondaries"
+    if option.only_fails_over:
+        return f"keeps the HSM, and {failovers}"
     if option.keeps_hsm:
-        return "the same HSM returns; no consumer is switched"
+        return "brings the same HSM back, so no consumer has to change"
     changes = []
     if option.adopts:
-        changes.append("the cancelled run's HSM is reused")
+        changes.append("reuses the cancelled run's HSM")
     elif option.rebuilds and not option.candidate:
-        changes.append(f"new HSM {target}".strip())
-    changes.append("no switch" if option.keeps_name else "consumers are switched")
-    if option.runbook == FAIL_OVER:
-        changes.append("groups fail over")
-    return "; ".join(changes)
+        changes.append(f"creates {target or 'an HSM'}")
+    changes.append("keeps all key URIs" if option.keeps_name else "switches the consumers")
+    return ", ".join([*changes, f"then {failovers}"] if failovers else changes)
+
+
+def _describe_failovers(discovery: Discovered) -> str:
+    """Return which groups a plan moves to which instance and region, and whether by force."""
+    if "lost" not in discovery:
+        return ""
+    moves: dict[str, list[str]] = {}
+    for group in discovery["lost"]["failovers"]:
+        region = group["to"]
+        verb = "FORCES a failover of" if group["data_loss"] else "fails over, without data loss,"
+        moves.setdefault(verb, []).extend(
+            f"{group['name']} to {member['name']} in {region}"
+            for member in group["members"]
+            if region_key(str(member["location"])) == region
+        )
+    clauses = (f"{verb} {abbreviate(groups, _FAILOVERS_WIDTH)}" for verb, groups in moves.items())
+    return " and ".join(clauses) or "fails no group over"
 
 
 def _describe_consumers(
@@ -370,17 +398,17 @@ def _describe_consumers(
             f"{doubt}: {format_names(names) if is_whole else abbreviate(names, _NAMES_WIDTH)}"
         )
     if not coverage.has_source:
-        doubts.append("keys not compared with a backup yet")
+        doubts.append("their keys weren't compared with a backup yet")
     elif coverage.unconfirmed:
         count = format_count(len({key.user for key in coverage.unconfirmed}), "consumer")
         keys = format_names([*map(str, coverage.unconfirmed)])
-        doubts.append(f"key not confirmed for {keys if in_full else count}")
+        doubts.append(f"the backup may lack the key of {keys if in_full else count}")
     # If the groups only fail over, the consumers in the lost region stay down.
     if not (doubts or outcome.option.only_fails_over) and users.found and outcome.at_risk.is_empty:
         # A deleted HSM can't be read, and 'terraform destroy' removes keys and roles first.
         is_unread = outcome.option.runbook == UNDELETE
         condition = ", unless keys or roles were deleted, too" if is_unread else ""
-        return f"all known ones ({users.known}) get their key{condition}"
+        return f"all known consumers ({users.known}) get their key{condition}"
     return "; ".join(doubts) if users.known or doubts or list_doubts(outcome) else "none found"
 
 
@@ -407,7 +435,7 @@ def list_doubts(outcome: OptionOutcome) -> list[tuple[str, Sequence[str]]]:
 
 def _describe_catch(option: RecoveryOption, *, has_rivals: bool) -> str:
     if _creates_empty_namesake(option):
-        return "until the restore, the empty HSM can cause outages"
+        return "until the restore, the empty HSM can take databases offline"
     if option.candidate:
         return "this run didn't create that HSM"
     if option.runbook == CATCH_UP:
@@ -419,6 +447,6 @@ def _describe_catch(option: RecoveryOption, *, has_rivals: bool) -> str:
 
 def _describe_permanent(plan: Plan) -> str:
     titles = dict.fromkeys(point["title"] for point in plan.summary["points_of_no_return"])
-    steps = "; ".join(_SHORT_TITLES.get(title, title) for title in titles)
+    steps = ", ".join(_SHORT_TITLES.get(title, title) for title in titles)
     place = "the lab" if plan.cloud.lab else "Azure"
-    return f"In {place}: {steps}" if steps else "no step is irreversible"
+    return f"In {place}, these can't be undone: {steps}." if steps else "No step is irreversible."

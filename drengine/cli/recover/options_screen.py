@@ -11,9 +11,9 @@ from drengine.cli import output
 from drengine.cli.decision_screen import (
     LEAVE_INSTANCES,
     Detail,
+    choose_wording,
     fit_decision,
     pack_sentences,
-    word_cautions,
 )
 from drengine.cli.layout import LabelRow, Layout
 from drengine.cli.recover.chain_screen import LABEL_WIDTH, Diagnosed, render_chains
@@ -85,7 +85,7 @@ def render_options(screen: OptionsScreen, layout: Layout, rows_above: int = 3) -
 
 
 def _render(screen: OptionsScreen, layout: Layout, detail: Detail) -> list[str]:
-    is_condensed = detail >= Detail.CONDENSED
+    is_condensed = detail is Detail.COUNTED
     states = {(row.health, row.state, row.will_happen) for row in screen.at_risk}
     at_risk = [str(row) for row in sum_up(screen.at_risk, most=len(states))]
     risk_rows: list[LabelRow] = [("At risk", at_risk), ("Deadline", screen.deadline)]
@@ -98,7 +98,7 @@ def _render(screen: OptionsScreen, layout: Layout, detail: Detail) -> list[str]:
     ]
     lines = layout.labels(risk_rows, label_width=LABEL_WIDTH)
     comparison = _compare_options(screen.options, layout)
-    if detail >= Detail.TERSE:
+    if is_condensed and len(screen.options) > 1:
         comparison = min(comparison, stack_options(_shorten_rivals(screen), layout), key=len)
     if screen.diagnosed:
         lines += render_chains(
@@ -111,6 +111,12 @@ def _render(screen: OptionsScreen, layout: Layout, detail: Detail) -> list[str]:
         (repair,) = screen.options
         comparison = [""]
         plan_rows = [("Keys back", repair.time), ("Consumers", repair.consumers), *plan_rows]
+    else:
+        comparison = []
+        plan_rows = [
+            *zip(("Plan", *_COLUMN_LABELS[1:]), screen.options[0], strict=True),
+            *plan_rows,
+        ]
     lines += comparison + layout.labels(plan_rows, label_width=LABEL_WIDTH)
     return list(filter(None, lines)) if is_condensed else lines
 
@@ -131,10 +137,10 @@ def _shorten_rival(option: OptionColumn) -> OptionColumn:
 def _group_cautions(cautions: Sequence[Caution], detail: Detail) -> list[LabelRow]:
     """Return the warnings under four labels, the gravest first."""
     texts: dict[str, list[str]] = {label: [] for label in _COLOURS}
-    for caution in word_cautions(cautions, detail):
+    for caution in cautions:
         symbol = "✗ " if caution.cause is Cause.FAILED_CHECK else ""
-        texts[_LABELS.get(caution.cause, "Risk")].append(symbol + caution.summary)
-    if detail is Detail.PACKED:
+        texts[_LABELS.get(caution.cause, "Risk")].append(symbol + choose_wording(caution, detail))
+    if detail is Detail.COUNTED:
         texts |= {label: [*pack_sentences(texts[label])] for label in ("Risk", "Unknown")}
     return [(output.apply_style(label, fg=_COLOURS[label]), texts[label]) for label in texts]
 

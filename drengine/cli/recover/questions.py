@@ -17,7 +17,9 @@ from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
 from drengine.recover.planner.questions import InputQuestion
 
 _IS_REGION_LOST = "Is that region lost for longer than you can wait?"
-_CHECK_HEALTH = "Check Azure Service Health."
+_CHECK_HEALTH = (
+    "Check Azure Service Health. Yes only plans a recovery in another region, and changes nothing."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,8 +108,9 @@ class TerminalQuestions:
     def are_lost_too(self, region: str, instances: Sequence[str]) -> bool:
         """Ask whether the SQL instances in the HSM's region are lost, too; by default, no."""
         return self._confirm(
-            "If instances are lost, their groups fail over. Otherwise the run waits for them.",
-            f"Are its instances in {region} lost, too ({format_names(instances)})?",
+            "Yes plans a FORCED failover of their groups to the secondaries, which loses the writes"
+            " that weren't replicated. With no, the run waits until the instances respond.",
+            f"Are the instances in {region} lost, too ({format_names(instances)})?",
             default=None,  # after a lost region, a habitual Enter must not rule the failover out
         )
 

@@ -21,7 +21,7 @@ from drengine.common.cautions import Caution
 from drengine.common.shell import command
 from drengine.common.text import format_count, one_line
 from drengine.common.times import DAY_MS, instant_ms, minutes, utc_seconds
-from drengine.estate.consumers.key_users import with_remedy
+from drengine.estate.consumers.gaps import with_remedy
 from drengine.evidence.text import clock, minute
 from drengine.kit.measured_durations import read_ceremony
 from drengine.recover.planner.compare_options import OptionOutcome, UserSearch, rank_options

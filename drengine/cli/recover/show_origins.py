@@ -27,15 +27,15 @@ def describe_origins(
     if part is None:
         if option.uses_standby:
             age = _describe_age(situation.proposal.lost.refreshed_ms, situation)
-            yield "Backup", f"{age}, already in the standby"
+            yield "Backup", f"The standby already has the keys. They were copied {age}."
         elif url := plan.root.inputs.get("found_container_url"):
-            yield "Backup", f"a new one at the end, to {url}"
+            yield "Backup", f"The run ends with a backup to {url}"
         return
     backup: Any = part.discovery["backup"]
     age = _describe_age(backup.get("taken_at_ms"), situation)
     is_recorded = find_backup_origin(backup["folder"], inventory)["is_recorded"]
-    doubt = "" if is_recorded else ", known only by its name"
-    yield "Backup", f"{age}: {backup['folder']}{doubt}"
+    doubt = "" if is_recorded else "; no inventory lists its keys"
+    yield "Backup", f"{backup['folder']}, taken {age}{doubt}"
     file: Any = part.inputs.get("sd_file")
     if file and not (option.candidate and option.candidate.stage.has_domain):
         yield "Domain", _describe_domain(file["path"], part, situation, inventory)
@@ -44,7 +44,7 @@ def describe_origins(
 def _describe_age(taken_ms: int | None, situation: RecoverySituation) -> str:
     began_ms = situation.proposal.began_ms
     if not taken_ms:
-        return "age unknown"
+        return "at an unknown time"
     if began_ms is None:
         return f"{spell_ms(situation.now_ms - taken_ms)} ago"
     order = "before" if taken_ms <= began_ms else "AFTER"
@@ -60,11 +60,11 @@ def _describe_domain(
         return ""  # the inventory confirms it, so only the details name it
     name = PurePath(path).name
     if name == DESCRIPTION_FILE:  # the kit's stand-in, which no user has seen
-        name = "the custodians' file"
+        name = "in the custodians' file"
     if any(domain.path != path for domain in situation.documents.domains):
         name = path  # only the folder may tell them apart
     date = minute(origin["modified_ms"]).split()[0] if origin["modified_ms"] else "date unknown"
-    return f"{name} ({date}), not confirmed: ask its custodians"
+    return f"The security domain {name} ({date}) may not fit this backup. Ask its custodians."
 
 
 def find_restoring_part(option: RecoveryOption, plan: Plan) -> PlanPart | None:

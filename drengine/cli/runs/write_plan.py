@@ -21,6 +21,7 @@ from drengine.cli import output
 from drengine.cli.asking import ask_line, can_ask
 from drengine.cli.options import named_values
 from drengine.cli.runs.arguments import run_to_act_on
+from drengine.cli.runs.planned_moves import describe_planned_moves
 from drengine.cli.terminal import Terminal
 from drengine.common.canonical_json import Json, JsonObject, canonical
 from drengine.common.cautions import Audience, Cause, Caution
@@ -32,6 +33,7 @@ from drengine.common.times import utc_seconds
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.estate.recovery.practice_steps import CREATE_SOURCE
 from drengine.estate.signed_estate import KIT
+from drengine.evidence.facts.changes import list_planned_resources
 from drengine.host.connect import other_subscriptions
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
@@ -40,7 +42,7 @@ from drengine.host.sign_in import USUAL_AUTH, SignIn
 from drengine.runbook.durations import format_duration
 from drengine.runbook.inputs import with_own_names
 from drengine.runbook.planning.production_changes import PRODUCTION, production_warning
-from drengine.runbook.planning.summary import FOR_PEOPLE, NO_CHILD_RUN, SIMULATED
+from drengine.runbook.planning.summary import describe_early_start, list_remarks
 from drengine.runbook.types.findings import Finding, Findings, Refusal
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.plan_summary import (
@@ -65,8 +67,8 @@ from drengine.runs.plans.make_plan import (
 from drengine.runs.status import auto_heal
 
 _SHORT_WARNINGS: Final = {
-    "Starts before anyone has approved: Create an empty HSM while waiting for approval": (
-        "An empty HSM is created before approval."
+    describe_early_start("Create an empty HSM while waiting for approval"): (
+        "The new HSM is created before any approval, and is billed even after a rejection."
     )
 }
 _IN_COMPARISON: Final = (NEW_ADDRESS, "stopped")
@@ -198,35 +200,44 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     summary = plan.summary
     cloud = plan.cloud
     say = output.say
-    say(output.banner(str(plan.run_class), lab=cloud.lab) + f"  {summary['title']}")
+    say(output.banner(plan.class_label, lab=cloud.lab) + f"  {summary['title']}")
     if warning := production_warning(summary, is_lab=cloud.lab):
         say(f"⚠ {warning} Use --class tabletop to change nothing.")
     say()
+    # The plan of a failover must fit on one screen, so it lacks what its JSON has.
+    moves = [*describe_planned_moves(plan)]
+    print_section = _print_unless_empty if moves else _print_section
+    output.say_wrapped(moves)
     for name in ("reference", "purpose"):
         if text := summary.get(name):
             say(f"{name.capitalize():10}{text}")
     say(f"Plan      {out}")
-    say(f"Digest    {plan.digest}")
+    if not moves:
+        say(f"Digest    {plan.digest}")
     say(f"Run       {plan.run_id}   (the only run of this plan)")
     others = other_subscriptions(plan.root.inputs, cloud.subscription)
-    subscriptions = " and ".join((cloud.subscription, *others))
+    acted_in = [cloud.subscription, *others]
+    if plan.summary.get("recovers") is False:
+        acted_in += [resource.subscription for resource in list_planned_resources(plan.root)]
+    subscriptions = " and ".join(dict.fromkeys(map(str.lower, acted_in)))
     say(f"Acts in   {cloud.name}, subscription {subscriptions}, as {cloud.principal}")
-    say(f"Locks     {format_locks(planned.targets)}")
+    if not moves:
+        say(f"Locks     {format_locks(planned.targets)}")
     backup = restored_backup(as_discovered(plan.root.discovery))
     if isinstance(backup, Mapping):
         say(f"Backup    {backup.get('folder')}")
-    say(f"Expected  {_format_duration_estimate(summary)}")
+    expected = spell_ms(summary["expected_ms"]) if moves else _format_duration_estimate(summary)
+    say(f"Expected  {expected}")
     for line in auto_heal.heal_lines(estimate_key_back(planned, now_ms)):
         say(line)
     for caution in _time_cautions(planned, now_ms):
         say(f"⚠ {caution.text}")
-    _print_section(
-        "Inputs", list(_format_inputs(plan, planned.runbook)), lambda line: shorten(line, 320)
-    )
+    inputs = [] if moves else [*_format_inputs(plan, planned.runbook)]
+    print_section("Inputs", inputs, lambda line: shorten(line, 320))
     _show_changes(plan)
-    _print_section("Points of no return", summary["points_of_no_return"], _format_point)
+    print_section("Points of no return", summary["points_of_no_return"], _format_point)
     _print_section("Approval gates", summary["gates"], _format_gate)
-    _print_section(
+    print_section(
         "Input from people during the run",
         summary["deliveries"],
         lambda delivery: f"{delivery['step']}: {delivery['ask']}",
@@ -235,11 +246,11 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     fan_outs: list[_FanOutOfStep] = [
         {"step": step, **facts} for step, facts in summary["foreach"].items()
     ]
-    _print_section("Child runs", fan_outs, format_fan_out)
+    print_section("Child runs", [] if moves else fan_outs, format_fan_out)
     unknown = summary.get("unknown_members")
     mistakes = [*map(describe_unknown_member, unknown["members"])] if unknown else []
-    _print_section("Warnings", [line for line in summary["warnings"] if line not in mistakes], str)
-    _print_section(
+    print_section("Warnings", [line for line in summary["warnings"] if line not in mistakes], str)
+    print_section(
         "Settings that no owner of the kit has signed",
         [mark.sentence for mark in marks_in(summary)],
         str,
@@ -271,18 +282,17 @@ def plan_cautions(planned: Planned, now_ms: int) -> Iterator[Caution]:
         yield Caution(None, f"{warning} Use --class tabletop to change nothing.")
     yield from _time_cautions(planned, now_ms)
     for warning in summary["warnings"]:  # a plan stores only their text
-        is_remark = warning.endswith((FOR_PEOPLE, NO_CHILD_RUN, SIMULATED))
-        audience = Audience.DETAILS if is_remark else Audience.EVERYONE
+        audience = Audience.DETAILS if warning in list_remarks(summary) else Audience.EVERYONE
         yield Caution(None, warning, _SHORT_WARNINGS.get(warning, ""), audience=audience)
     marks = marks_in(summary)
-    gists = summarize_marks(marks, counts_roles=True)
-    for line, gist in zip(summarize_marks(marks), gists, strict=True):
-        yield Caution(Cause.UNSIGNED_VALUE, f"{line.removesuffix('.')}.", gist=f"{gist}.")
+    shorts = summarize_marks(marks, counts_roles=True)
+    for line, short in zip(summarize_marks(marks), shorts, strict=True):
+        yield Caution(Cause.UNSIGNED_VALUE, f"{line.removesuffix('.')}.", f"{short}.")
     names = names_in([planned.plan.root.inputs, planned.plan.root.discovery])
     for finding in chain(planned.reminders, *planned.warnings.values(), *planned.blocking.values()):
         caution = caution_of(finding.to_json(), names)
         if finding.holds and finding.refusal is Refusal.CERTAIN:  # never hidden
-            caution = Caution(None, caution.text, statement=caution.statement, is_remedy_due=True)
+            caution = replace(caution, cause=None, audience=Audience.EVERYONE, is_remedy_due=True)
         elif finding.holds and _is_in_comparison(finding):
             caution = replace(caution, cause=None, audience=Audience.DETAILS)
         yield caution
@@ -379,6 +389,8 @@ def next_command(
         runbook = "RUNBOOK" if "origin" in plan.summary else plan.root.runbook_name
         return command(again, runbook, plan.run_class, out)
     command_line = command("drengine run {}", out)
+    if any(describe_planned_moves(plan)):  # otherwise each approval needs a `resume`
+        command_line += " --wait"
     if auth != USUAL_AUTH:
         command_line += command(" --auth {}", auth)
     if plan.run_class is RunClass.INCIDENT and KIT not in plan.summary:
@@ -424,6 +436,11 @@ def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]
     output.say(output.apply_style(title, bold=True) + ("" if rows else ": none"))
     for row in rows:
         output.say(f"  {format_row(row)}")
+
+
+def _print_unless_empty(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
+    if rows:
+        _print_section(title, rows, format_row)
 
 
 def estimate_key_back(planned: Planned, now_ms: int) -> auto_heal.AutoHealEstimate | None:

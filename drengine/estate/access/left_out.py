@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from drengine.common import cautions
 from drengine.common.azure_ids import is_among
 from drengine.common.canonical_json import Fact, as_record
 from drengine.common.errors import InputError
@@ -41,9 +42,13 @@ def ask_first_if_excluded(
     """Return a task; for an excluded consumer, after the decision that must come first."""
     if not is_among(consumer_id, excluded):
         return task
+    return _after_decision(task, consumer_id, f"the repair left it out on purpose ({EXCLUDE})")
+
+
+def _after_decision(task: ManualTask, consumer_id: str, reason: str) -> ManualTask:
     text = (
         f"ask the security officer whether {consumer_id.rpartition('/')[2]} may have access again,"
-        f" because the repair left it out on purpose ({EXCLUDE}). Only if so: {task.text}"
+        f" because {reason}. Only if so: {task.text}"
     )
     return replace(task, text=text, job=JobKind.LEFT_OUT)
 
@@ -105,6 +110,13 @@ class LeftOut(Fact):
             return True
         return any(revocation.keeps_out for revocation in self._find(consumer_id))
 
+    def ask_first(self, task: ManualTask, consumer_id: str) -> ManualTask:
+        """Return a task; for a consumer that is left out, after the decision that comes first."""
+        for revocation in self._find(consumer_id):
+            if revocation.keeps_out:
+                return _after_decision(task, consumer_id, revocation.text)
+        return ask_first_if_excluded(task, consumer_id, self.excluded)
+
     def find_intended(self, consumer_id: str) -> list[Revocation]:
         """Return the revocations by which a consumer lacks its key without being an outage."""
         return [revocation for revocation in self._find(consumer_id) if revocation.is_in_force]
@@ -138,11 +150,11 @@ class LeftOut(Fact):
         for names, revocation in _group_by_text(self.revocations):
             yield _warn_of_revocation(names, revocation, discovery)
         for names, revocation in _group_by_text(self.included):
-            text = f"{INCLUDE} gives {format_names(names)} access again, although {revocation.text}"
-            yield warn(_RULE, f"the input {text}")
+            text = f"{INCLUDE} gives {', '.join(names)} access again, although {revocation.text}"
+            yield warn(_RULE, f"the input {text}").caused_by(cautions.Cause.RETURNED_ACCESS)
         if self.excluded:
             text = f"the input {EXCLUDE} leaves {format_names(self.excluded)} out of this repair"
-            yield warn(_RULE, text, "The result counts each that lacks its key.")
+            yield warn(_RULE, text, "The result counts each that lacks its key.").in_short()
 
 
 def describe_later(
@@ -154,7 +166,11 @@ def describe_later(
             f"this run was planned to give {revocation.access.name} access, but {revocation.text}"
         )
         advice = "To keep it out, reject this request. The operator then cancels and plans again."
-        yield warn(_RULE, text, advice).about(revocation.access.id)
+        yield (
+            warn(_RULE, text, advice)
+            .caused_by(cautions.Cause.RETURNED_ACCESS)
+            .about(revocation.access.id)
+        )
 
 
 def _has_consumers(discovery: Mapping[str, Any]) -> bool:
@@ -173,19 +189,21 @@ def _group_by_text(revocations: Sequence[Revocation]) -> list[tuple[list[str], R
 def _warn_of_revocation(
     names: Sequence[str], revocation: Revocation, discovery: Mapping[str, Any]
 ) -> Finding:
-    text = f"about {format_names(names)}: {revocation.text}"
-    advice = []
-    if _may_restore_access(revocation, discovery):
-        advice.append("The restored keys and roles may be older, and then give it access anyway.")
+    text, advice = f"about {format_names(names)}: {revocation.text}", ""
     if revocation.keeps_out:
         text = f"this run leaves out {format_names(names)}: {revocation.text}"
-        advice.append(
-            command("To include it, plan with --input {}", f"{INCLUDE}={','.join(names)}")
-        )
-    return warn(_RULE, text, " ".join(advice))
+        advice = command("To include it, plan with --input {}", f"{INCLUDE}={','.join(names)}")
+    if not may_restore_access(revocation, discovery):
+        return warn(_RULE, text, advice).in_short()
+    text = (
+        f"{', '.join(names)} may REGAIN ACCESS, although {revocation.text}. The run uses keys and"
+        " roles that may be older than that"
+    )
+    advice = f"The run itself grants it nothing. Revoke its access again afterwards. {advice}"
+    return warn(_RULE, text, advice.strip()).caused_by(cautions.Cause.RETURNED_ACCESS).in_short()
 
 
-def _may_restore_access(revocation: Revocation, discovery: Mapping[str, Any]) -> bool:
+def may_restore_access(revocation: Revocation, discovery: Mapping[str, Any]) -> bool:
     """Whether the run uses a standby, or a backup from before the check that found the loss."""
     backup = discovery.get("backup")
     if not isinstance(backup, Mapping):

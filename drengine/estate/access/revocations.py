@@ -95,8 +95,12 @@ class Revocation(Fact):
 
     def is_about(self, cause: AccessCause) -> bool:
         """Whether a cause is this loss, so that its repair undoes the revocation."""
-        subject = cause.subject.partition(":")[0].lower()
-        return cause.kind is self.access.cause and subject == self.access.subject
+        if cause.kind is not self.access.cause:
+            return False
+        consumers = (consumer.id.lower() for consumer in cause.consumers)
+        if cause.kind is CauseKind.NO_ROLE and self.access.consumer in consumers:
+            return True  # whichever identity it has now
+        return cause.subject.partition(":")[0].lower() == self.access.subject
 
     @property
     def text(self) -> str:
@@ -154,18 +158,27 @@ def judge_revoked(
 ) -> Standing | None:
     """Return what the newest check shows of a revocation.
 
-    The result is None if its consumer is gone, or has moved to another identity or key.
+    A revocation belongs to its consumer, so it survives a change of that consumer's identity or
+    key. The result is None only if the consumer is gone.
     """
     uses = (
         use for use in list_key_uses(inventory, applications) if use.consumer == access.consumer
     )
     use = next(uses, None)
-    if use is None or not use.depends_on(access.cause, access.resource):
+    if use is None:
         return None
     if _has_access(use, access.cause, inventory):
         return Standing.RETURNED
-    losses = {(entry["resource"], batch_of(entry)) for entry in objects_in(inventory.get("lost"))}
-    return Standing.IN_FORCE if (access.resource, access.batch) in losses else Standing.OUTDATED
+    losses = {
+        (entry["resource"], batch_of(entry))
+        for entry in objects_in(inventory.get("lost"))
+        if (entry["kind"] == Kind.ROLE_MISSING) == (access.cause is CauseKind.NO_ROLE)
+    }
+    if use.depends_on(access.cause, access.resource):
+        is_same_loss = (access.resource, access.batch) in losses
+    else:  # it has moved, and never got access, unless it has lost that, too
+        is_same_loss = not any(use.depends_on(access.cause, resource) for resource, _ in losses)
+    return Standing.IN_FORCE if is_same_loss else Standing.OUTDATED
 
 
 def _find_accepted_cause(acceptance: str, entry: LostEntry) -> CauseKind | None:

@@ -6,7 +6,6 @@ is named as missing: nothing is restored, granted or configured from it.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -93,11 +92,6 @@ def list_known_versions(inventory: Inventory) -> Iterator[KnownVersion]:
 def list_vanished(inventory: Inventory) -> list[LostEntry]:
     """Return an inventory's entries for the versions that are no longer in the HSM."""
     return [entry for entry in list_lost_versions(inventory) if entry["state"] == MISSING]
-
-
-def remove_remarks(text: str) -> str:
-    """Return a text from `describe_versions` with only the names. A request stores it as text."""
-    return re.sub(r" \([^()]*\)", "", text)
 
 
 def describe_versions(versions: Iterable[KnownVersion]) -> str:

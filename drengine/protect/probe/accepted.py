@@ -53,7 +53,7 @@ def find_revoked_links(access: ConsumerAccess, accepted: Accepted) -> dict[Link,
     for revoked in accepted.get("revocations", ()):
         if revoked["consumer"] != access.resource.id.lower():
             continue
-        if revoked["subject"] == access.principal.lower():
+        if "/" not in revoked["subject"]:  # a principal, though the consumer may have a new one
             links[Link.ROLE] = revoked
         elif is_about_version(revoked, key, version):
             links[Link.KEY] = revoked

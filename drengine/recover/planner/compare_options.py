@@ -263,7 +263,7 @@ class OptionOutcome:
     @property
     def range_text(self) -> str:
         """The range of the estimated time in whole minutes, rounded outward."""
-        return f"{self.shortest_ms // MINUTE_MS} to {math.ceil(self.longest_ms / MINUTE_MS)} min"
+        return f"{self.shortest_ms // MINUTE_MS} to {math.ceil(self.longest_ms / MINUTE_MS)}"
 
 
 class _StandbyReading(NamedTuple):

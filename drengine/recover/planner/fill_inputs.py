@@ -14,7 +14,7 @@ from drengine.actions.rules.roles import role_name
 from drengine.common.addresses import backup_folder
 from drengine.common.azure_ids import group_of, is_same_id, part_of_id, region_key
 from drengine.common.canonical_json import Json
-from drengine.common.cautions import Cause, Caution
+from drengine.common.cautions import Audience, Cause, Caution
 from drengine.common.errors import InputError
 from drengine.common.secret import USER_DELEGATION
 from drengine.common.text import format_names, one_line
@@ -181,19 +181,20 @@ class PlanProposal:
         """Whether an input is known."""
         return name in self.given or name in self.found_inputs
 
-    def warn(self, cause: Cause, text: str, brief: str = "", gist: str = "") -> None:
-        """Add a warning that has a cause, and perhaps shorter texts for the first screen."""
+    def warn(self, cause: Cause | None, text: str, short: str = "") -> None:
+        """Add a warning, with its cause and its wording for the first screen if it has them."""
         position = 0 if cause is Cause.NEWER_BACKUPS else len(self.warnings)
         self.warnings.insert(position, text)
-        self.classified[text] = Caution(cause, f"{text}.", brief, gist=gist)
+        self.classified[text] = Caution(cause, f"{text}.", short)
 
     def note_unread(self, reasons: Sequence[str]) -> None:
         """Add one warning that lists the reasons of failed reads, if there are any."""
-        if reasons:
-            text = f"Not everything could be read: {format_names(list(dict.fromkeys(reasons)))}"
-            # The errors of a region that is known to be down would bury the other warnings.
-            is_expected = self.lost.is_unresponsive or self.lost.lost_region
-            self.warn(Cause.UNCHECKED_SCOPE, text, "Some reads failed." if is_expected else "")
+        if not reasons:
+            return
+        text = f"Not everything could be read: {format_names(list(dict.fromkeys(reasons)))}"
+        self.warn(Cause.UNCHECKED_SCOPE, text)
+        if self.lost.is_unresponsive or self.lost.lost_region:  # the user has just said so
+            self.classified[text] = Caution(None, f"{text}.", audience=Audience.DETAILS)
 
     def text(self, name: str) -> str:
         """Return an input as text; empty if it is not known."""
@@ -343,7 +344,8 @@ def _add_container(
             Cause.BACKUP_AGE,
             "The backups are read from the storage account's secondary endpoint. Replication is"
             " asynchronous, so the newest backup may be missing or incomplete there",
-            "The backup's replica may be outdated or incomplete.",
+            "The backup is read from the storage account's second region,"
+            " so it may be outdated or incomplete.",
         )
     if is_secondary(proposal.text("container_url")):
         _add_writable_container(proposal, "target_container_url", restore.writable)
@@ -459,7 +461,7 @@ def _add_backup_and_inventory(
         backup = _add_backup(proposal, restore.backups)
     if proposal.lost.is_replaced and not (proposal.lost.namesake or "backup" in proposal.given):
         warning = f"Any later backups of the HSM that replaced {name} are not used"
-        proposal.warn(Cause.NEWER_BACKUPS, warning, gist=_AFTER_LOSS)
+        proposal.warn(Cause.NEWER_BACKUPS, warning, _AFTER_LOSS)
     if backup is None:
         if not (restore.is_listed or proposal.has("backup")):
             proposal.unclear["backup"] = (
@@ -654,13 +656,12 @@ def _add_backup(proposal: PlanProposal, backups: Sequence[Backup]) -> Backup | N
             Cause.NEWER_BACKUPS,
             f"Later backups are not used, because they ended after the loss ({proposal.began}):"
             f" {format_names(later)}. To restore one, add --input backup=FOLDER",
-            gist=_AFTER_LOSS,
+            _AFTER_LOSS,
         )
     if truncated:
-        proposal.warnings.append(
-            "Backups that aren't used, because they are much smaller than earlier ones:"
-            f" {format_names(truncated)}"
-        )
+        text = "Backups that aren't used, because they are much smaller than earlier ones"
+        short = "Backups that are much smaller than earlier ones aren't used."
+        proposal.warn(None, f"{text}: {format_names(truncated)}", short)
     if not chosen.is_listed:
         proposal.add("backup", chosen.folder, "the newest that an inventory or a run records")
         proposal.warnings.append(

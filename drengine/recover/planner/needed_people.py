@@ -37,6 +37,8 @@ from drengine.runbook.loading.extension_gates import with_gates_of
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import Gate, Runbook, RunClass, Step
 
+TO_APPROVE: Final = "To approve"
+TO_REPAIR: Final = "To repair manually"
 _PROOFS_SECONDS: Final = 3.0
 """How long to wait for the custodians' proofs. A slow kit must not delay a recovery."""
 _SWITCH_GATE: Final = "approve-switch"
@@ -52,10 +54,30 @@ def people_for(
     Parameters:
         plan: the option's plan, if there is one. No one is needed for the steps that it skips.
     """
+    return [
+        person for people in _group_people(situation, option, plan).values() for person in people
+    ]
+
+
+def describe_people(situation: RecoverySituation, plan: Plan) -> str:
+    """Return a sentence for each purpose for which the chosen option needs people."""
+    groups = _group_people(situation, situation.chosen, plan)
+    return list_by_purpose(groups)
+
+
+def list_by_purpose(groups: Mapping[str, Sequence[str]]) -> str:
+    """Return a sentence for each purpose that has people, who are named once."""
+    lists = {purpose: ", ".join(dict.fromkeys(people)) for purpose, people in groups.items()}
+    return " ".join(f"{purpose}: {names}." for purpose, names in lists.items() if names)
+
+
+def _group_people(
+    situation: RecoverySituation, option: RecoveryOption, plan: Plan | None
+) -> dict[str, list[str]]:
     kit = situation.kit
     steps = list(steps_of(situation, option, plan.summary.get("skipped", ()) if plan else ()))
     certain_gates = [step.gate for step in steps if step.gate and step.when != _ONLY_IF_LATE]
-    needed_people = []
+    needed_people, ceremony, teams = [], [], []
     for_late_instances = []
     for step in steps:
         if step.gate and _is_covered(step.gate, certain_gates, kit):
@@ -65,7 +87,7 @@ def people_for(
         elif step.gate:
             needed_people.append(describe_approvers(step.gate, kit))
         elif step.delivery and step.delivery.kind == "restore_blob":
-            needed_people += [_describe_custodians(kit), _describe_combiner_and_witness(kit)]
+            ceremony = [_describe_custodians(kit), _describe_combiner_and_witness(kit)]
     on_call = [
         f"{approvers} if more instances are found"
         for approvers in for_late_instances
@@ -73,8 +95,12 @@ def people_for(
     ]
     if option.runbook == TRIAGE:
         causes = situation.azure.diagnosis.causes
-        needed_people += [cause.team for cause in causes if cause.repairer is Repairer.PEOPLE]
-    return [*dict.fromkeys((*needed_people, *on_call))]
+        teams = [cause.team for cause in causes if cause.repairer is Repairer.PEOPLE]
+    return {
+        TO_APPROVE: [*dict.fromkeys((*needed_people, *on_call))],
+        "To decrypt the security domain": ceremony,
+        TO_REPAIR: [*dict.fromkeys(teams)],
+    }
 
 
 def needs_second_person(situation: RecoverySituation, option: RecoveryOption) -> bool:
@@ -197,9 +223,10 @@ def possible_combiners(people: Iterable[KitMember]) -> list[str]:
 
 def _describe_combiner_and_witness(kit: Kit | None) -> str:
     if kit is None:
-        return "a combiner and a witness (for an offline ceremony)"
+        return "and for an offline ceremony someone to run it and a witness"
     names = " or ".join(possible_combiners(list_members(offline_view(kit)))[:2])
-    return f"a combiner on Linux ({names or 'someone must join'}), a non-custodian witness"
+    combiner = f"1 person to run the ceremony on Linux ({names or 'someone must join'})"
+    return f"{combiner}, 1 witness who is no custodian"
 
 
 def _describe_custodians(kit: Kit | None) -> str:
@@ -208,7 +235,7 @@ def _describe_custodians(kit: Kit | None) -> str:
     Those whom the daily check wouldn't count come last. They may still be able to contribute.
     """
     if kit is None or not kit.content.domain:
-        return "custodians"
+        return "the custodians of its keys"
     reading = DaemonThreads().submit(copy_context().run, uncounted_custodians, silent_view(kit))
     uncounted = None
     with suppress(DrError, TimeoutError):

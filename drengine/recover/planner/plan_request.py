@@ -20,6 +20,7 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Caution
 from drengine.common.errors import DrError, InputError
 from drengine.common.text import format_names
+from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.azure_resources import NewHsm
 from drengine.estate.candidate_hsm import CANDIDATE
 from drengine.estate.hsm.standby import inherited_standbys, standby_of
@@ -45,7 +46,7 @@ from drengine.recover.planner.fill_inputs import (
 )
 from drengine.recover.planner.find_documents import RecoveryDocuments
 from drengine.recover.planner.find_options import RecoverRequest, RecoverySituation
-from drengine.recover.planner.found_loss import describe_found_loss
+from drengine.recover.planner.found_loss import add_causes, describe_found_loss
 from drengine.recover.planner.from_kit import add_inputs, consulted_inventories
 from drengine.recover.planner.options import (
     CATCH_UP,
@@ -191,6 +192,7 @@ def plan_request(
         consulted = consulted_inventories(proposal, documents)
         from_kit = kit_additions(kit, runbook, inputs, consulted=consulted)
     loss = describe_found_loss(proposal.lost, situation.now_ms, probe_ms)
+    loss = add_causes(loss, situation.azure.diagnosis, situation.azure.changes)
     request = PlanRequest(
         used.source,
         situation.run_class,
@@ -456,7 +458,7 @@ def _declared_inputs(proposal: PlanProposal, used: RunbookInUse, runbooks: Runbo
         del inputs[name]
         is_expected = proposal.sources.pop(name, "") or used.original.name_of(name)
         # The user gave the inputs before the option was chosen, so some may be for another run.
-        if not is_expected and _is_input_of_any_run(name, runbooks):
+        if not is_expected and name != EXCLUDE and _is_input_of_any_run(name, runbooks):
             continue
         value = found_inputs.get(name, "your value")  # a typed value might be a secret
         proposal.warnings.append(f"{runbook.name} has no input '{name}', so {value} isn't used")

@@ -57,8 +57,6 @@ from drengine.runbook.types.runbook import (
     leading_item_names,
 )
 
-FOR_PEOPLE: Final = "of waiting for people"
-NO_CHILD_RUN: Final = "it starts no child run"
 SIMULATED: Final = "this incident is simulated in the lab; nothing changes in Azure"
 
 _FASTER_FACTOR: Final = 4
@@ -136,6 +134,7 @@ def summarize(
             *_gate_warnings(running),
             *_service_check_warnings(root.runbook, running),
             *_early_warnings(running, catalogue, run_class),
+            *_list_empty_fan_outs(steps),
             *_time_warnings(root, steps, legs),
         ],
     }
@@ -580,7 +579,12 @@ def _early_warnings(
         spec = catalogue.actions.get(step.action)
         changes = spec is not None and spec.repeat is not Repeat.READ
         if asks and changes and not step.clean_up_until and not _follows_gate(placed):
-            yield f"Starts before anyone has approved: {step.title}"
+            yield describe_early_start(step.title)
+
+
+def describe_early_start(title: str) -> str:
+    """Return the warning about a step that changes something before any approval."""
+    return f"Starts before anyone has approved: {title}"
 
 
 def _follows_gate(placed: _PlacedStep) -> bool:
@@ -593,18 +597,37 @@ def _follows_gate(placed: _PlacedStep) -> bool:
     return placed.parent is not None and _follows_gate(placed.parent)
 
 
-def _time_warnings(root: Branch, steps: list[_PlacedStep], legs: list[Leg]) -> Iterator[str]:
-    """Yield the warnings about a plan's duration; `legs` is its critical path.
+def list_remarks(summary: PlanSummary) -> list[str]:
+    """Return those of a new plan's possible warnings that only explain it, and name no risk."""
+    people_ms = sum(
+        leg["expected_ms"] * leg["times"] for leg in summary["critical_path"] if "who" in leg
+    )
+    return [SIMULATED, _describe_waiting(people_ms), *map(_describe_empty, summary["foreach"])]
 
-    They cover a `foreach` of the root runbook without items, gates and deliveries without an
-    estimate, time spent waiting for people, and a total above the recovery time objective.
-    """
+
+def _describe_waiting(people_ms: int) -> str:
+    return f"the expected time includes {format_duration(people_ms)} of waiting for people"
+
+
+def _describe_empty(path: str) -> str:
+    return f"step '{path}' has no items; it starts no child run"
+
+
+def _list_empty_fan_outs(steps: list[_PlacedStep]) -> Iterator[str]:
     for placed in steps:
         step = placed.step
         if placed.parent is not None:
             continue  # the user has chosen the runbook, not its children
         if step.foreach and not step.foreach.found_by and not placed.branch.items[step.id]:
-            yield f"step '{placed.path}' has no items; {NO_CHILD_RUN}"
+            yield _describe_empty(placed.path)
+
+
+def _time_warnings(root: Branch, steps: list[_PlacedStep], legs: list[Leg]) -> Iterator[str]:
+    """Yield the warnings about a plan's duration; `legs` is its critical path.
+
+    They cover gates and deliveries without an estimate, time spent waiting for people, and a total
+    above the recovery time objective.
+    """
     untimed = [
         placed.path
         for placed in steps
@@ -614,7 +637,7 @@ def _time_warnings(root: Branch, steps: list[_PlacedStep], legs: list[Leg]) -> I
     if untimed:
         yield f"how long people take is not counted for: {', '.join(untimed)}"
     if people_ms := length_ms([leg for leg in legs if leg.who]):
-        yield f"the expected time includes {format_duration(people_ms)} {FOR_PEOPLE}"
+        yield _describe_waiting(people_ms)
     total_ms = length_ms(legs)
     rto_ms = root.runbook.objectives.rto_ms
     if rto_ms is not None and total_ms > rto_ms:

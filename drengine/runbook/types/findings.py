@@ -62,15 +62,20 @@ class Finding:
             facts[COMMANDS] = list(commands)
         return replace(self, facts=facts)
 
-    def caused_by(self, cause: Cause, brief: str = "", subjects: Sequence[str] = ()) -> Finding:
-        """Return a copy that records the class of this warning; see `Caution` for the members."""
-        marks = {CAUSE: str(cause), BRIEF: brief, BRIEF_SUBJECTS: list(subjects)}
-        given_marks = {name: mark for name, mark in marks.items() if mark}
-        return replace(self, facts={**(self.facts or {}), **given_marks})
+    def caused_by(self, cause: Cause, short: str = "", subjects: Sequence[str] = ()) -> Finding:
+        """Return a copy that records the class of this warning, and perhaps its short wording."""
+        classified = replace(self, facts={**(self.facts or {}), CAUSE: str(cause)})
+        return classified.in_short(short, subjects) if short else classified
 
-    def with_gist(self, gist: str) -> Finding:
-        """Return a copy that a full screen may reduce to these words; see `Caution`."""
-        return replace(self, facts={**(self.facts or {}), GIST: gist})
+    def in_short(self, short: str = "", subjects: Sequence[str] = ()) -> Finding:
+        """Return a copy with a wording for first screens, which otherwise show the advice, too.
+
+        That wording must state the whole risk. Without `short`, it is the message. See `Caution`.
+        """
+        facts = {**(self.facts or {}), SHORT: short or True}
+        if subjects:
+            facts[SHORT_SUBJECTS] = list(subjects)
+        return replace(self, facts=facts)
 
     def about(self, *resource_and_cause: str) -> Finding:
         """Return a copy that the daily check identifies by these names and codes, not its words."""
@@ -140,17 +145,16 @@ REMINDER: Final = "reminder"
 """The fact that marks a `reminder`."""
 
 BRIEF: Final = "brief"
-"""The fact with the short text that a first screen has in place of a warning.
+"""The fact that is empty if the operator reads the same in another line, or in a manual task.
 
-The text is empty if another line of `recover`, or a manual task, says the same. Gates use it only
-if the warning has a `CAUSE`. Details, logs and reports show the full warning.
+Releases up to 0.7.0 also stored short wordings in it. Some lack the risk, so none is shown.
 """
 
-BRIEF_SUBJECTS: Final = "brief_subjects"
-"""The fact with the names that follow the short text."""
+SHORT: Final = "short"
+"""The fact with a finding's wording for first screens; true if that is its message."""
 
-GIST: Final = "gist"
-"""The fact with a warning's few words for a screen that doesn't fit otherwise; see `Caution`."""
+SHORT_SUBJECTS: Final = "short_subjects"
+"""The fact with the names that follow the short wording."""
 
 CAUSE: Final = "warning_cause"
 """The fact with a warning's `Cause`. A warning without it is always shown."""

@@ -31,16 +31,18 @@ class MarkKind(StrEnum):
 
 
 _MOST_ROLES: Final = 3
-_NEW_PREFIX: Final = "NEW in the inventory, not signed by an owner:"
-_NEW: Final = _NEW_PREFIX + " {name} {value}"
-_SENTENCES: Final = {
-    MarkKind.EDIT: "UNSIGNED edit of drengine.yaml: {name}: {value}",
-    MarkKind.FILE: "UNSIGNED {name}: the kit has no signature for {value}",
+_NEW_HEADING: Final = "NEW in the inventory, not signed by an owner"
+_NEW: Final = (_NEW_HEADING, "{name} {value}")
+_NOT_COMPARED: Final = ("NOT COMPARED", "the inventory's {name}, because {value}")
+_WORDINGS: Final = {
+    MarkKind.EDIT: ("UNSIGNED edit of drengine.yaml", "{name}: {value}"),
+    MarkKind.FILE: ("UNSIGNED {name}", "the kit has no signature for {value}"),
     MarkKind.NEW: _NEW,
     MarkKind.NEW_ROLE: _NEW,
-    MarkKind.NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
-    MarkKind.ROLES_NOT_COMPARED: "NOT COMPARED: the inventory's {name}, because {value}",
+    MarkKind.NOT_COMPARED: _NOT_COMPARED,
+    MarkKind.ROLES_NOT_COMPARED: _NOT_COMPARED,
 }
+"""The heading and the subject of each kind of mark."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,17 @@ class Mark:
     @property
     def sentence(self) -> str:
         """The sentence that shows the mark to people."""
-        return _SENTENCES[self.kind].format(name=self.name, value=self.value)
+        return f"{self.heading}: {self.subject}"
+
+    @property
+    def heading(self) -> str:
+        """What is wrong with the value. A screen lists the marks with one heading together."""
+        return _WORDINGS[self.kind][0].format(name=self.name)
+
+    @property
+    def subject(self) -> str:
+        """The value, as it follows the heading."""
+        return _WORDINGS[self.kind][1].format(name=self.name, value=self.value)
 
 
 def marks_in(document: Mapping[str, Any]) -> list[Mark]:
@@ -86,7 +98,7 @@ def summarize_marks(marks: Collection[Mark], *, counts_roles: bool = False) -> I
     if len(new_roles) > _MOST_ROLES:
         new_values.append("and more role assignments")
     if new_values:
-        yield f"{_NEW_PREFIX} {', '.join(new_values)}"
+        yield f"{_NEW_HEADING}: {', '.join(new_values)}"
 
 
 def marks_at_gate(

@@ -29,6 +29,7 @@ def returned_access_findings(kit: Kit, check: ReadinessCheck) -> Iterator[Accept
                 "returned-access",
                 f"the revocation of {name} was undone: {revocation.text}",
                 "Find out who restored it, and revoke it again. Runs still leave it out.",
+                since_ms=check.at_ms,
                 about=revocation.access.id,
                 id=f"access-{name.lower()}",
                 key=ending_key(revocation.access),

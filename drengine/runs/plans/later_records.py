@@ -169,6 +169,6 @@ def warn_of_missing_keys(plan: Plan) -> Findings:
     advice = "Keep their backups: a key that is missing as a whole can be restored afterwards."
     warning = Finding("known-keys", Severity.WARN, text, advice)
     if text and _replaces_keys(plan):  # a repair loses nothing that isn't lost already
-        warning = warning.caused_by(Cause.DATA_LOSS, f"{text}.")
-        warning = warning.with_gist(f"{describe_missing_keys(plan.summary, with_dates=False)}.")
+        short = describe_missing_keys(plan.summary, with_dates=False)
+        warning = warning.caused_by(Cause.DATA_LOSS, f"{short}.")
     return (warning,) if text else ()

@@ -166,7 +166,7 @@ def test_a_takeover_survives_kills_and_lost_machines_and_a_second_loss_is_a_new_
     ways = json.loads((night.folder / "plan.json").read_bytes())["summary"]["ways"]
     assert [one["chosen"] for one in ways] == [False, True, False]
 
-    assert night.recover("first", {"Start option 1": "y"}, verb="")[0] == KILLED
+    assert night.recover("first", {"Start option": "y"}, verb="")[0] == KILLED
     (run,) = (view.root_run for view in night.views("first"))
     sealing = "evidence.bundle.seal.write_files"
     assert night.recover("second", {"type its id": run}, kill_at=sealing)[0] == KILLED
@@ -184,7 +184,7 @@ def test_a_takeover_survives_kills_and_lost_machines_and_a_second_loss_is_a_new_
         assert production_hsm_name(kit) == STANDBY
 
     commands.disaster(night.lab, "hsm-deleted", STANDBY)
-    assert night.recover("third", {"Start option 1": "n"})[0] == 0
+    assert night.recover("third", {"Start option": "n"})[0] == 0
     plan = json.loads((night.folder / "plan.json").read_bytes())
     assert plan["root"]["runbook"]["name"] == "mhsm-recover-deleted"
 
@@ -227,7 +227,7 @@ def test_an_hsm_that_responds_again_is_one_choice_away_from_production(night):
     night.gates = end_outage_at_the_gate
     host = f"{HSM}.managedhsm.azure.net"
     commands.add_fault(night.lab, kind="status", host=host, count=0, retry_after="0")
-    answers = {"Is that region lost": "y", "Are its instances": "n", "Start option": "y"}
+    answers = {"Is that region lost": "y", "Are the instances": "n", "Start option": "y"}
     answers |= {"Type 1 or 2": "2"}
     more = ("--input", "incident_at=now", "--way", "mhsm-standby-takeover")
     finishing = "actions.sql.prove_databases.ProveDatabases.verify"

@@ -81,7 +81,7 @@ def test_the_command_on_the_card_proposes_what_the_table_predicted(
 
     empty = {key: value for key, value in estate.environment.items() if key != "DRENGINE_CONFIG"}
     (folder := tmp_path / "empty").mkdir()
-    answers = {"Is that region lost": "y", "Are its instances": "y", "Start option": "n"}
+    answers = {"Is that region lost": "y", "Are the instances": "y", "Start option": "n"}
     words = (*card, "--input", "incident_at=now")
     with AtTerminal(empty | {"TERM": "dumb"}, *words, cwd=folder, answers=answers) as terminal:
         assert terminal.finish() == 0, terminal.said

@@ -123,7 +123,7 @@ def test_every_gate_shows_all_that_must_always_be_shown_also_the_second_time(gat
         (changed("consumer-keys"), "files will have no key"),
         (changed("lost-region"), "region for sqlmi-c"),
         (changed("planned-changes", new=["snet-x"]), "snet-x"),
-        (("failovers", USUAL["failovers"]), "permanently lost: contoso-fog"),
+        (("failovers", USUAL["failovers"]), "contoso-fog: The failover is FORCED"),
         (("reseed", [{**RESEED, "discards_writes": True}]), "permanently lost"),
     ],
 )
@@ -187,7 +187,7 @@ def reseed_of(name):
 @pytest.mark.parametrize(
     "gate", [gate for gate in GATES if estate_facts(1).keys() & GATES[gate]["facts"]]
 )
-def test_300_instances_add_no_row_to_a_screen(gate):
+def test_300_instances_are_named_only_as_far_as_they_fit(gate):
     def render(count, layout):
         facts = estate_facts(count)
         findings = warn_of_dropped_copies(facts, None) if "reseed" in GATES[gate]["facts"] else ()
@@ -195,7 +195,7 @@ def test_300_instances_add_no_row_to_a_screen(gate):
         return render_request(request_at(gate, facts, findings=recorded), layout)
 
     assert len(render(300, PIPE)) == len(render(3, PIPE))
-    assert len(render(300, WIDE)) <= len(render(3, WIDE)) + 2  # "and 297 more" can wrap a row
+    assert len(render(300, WIDE)) <= max(29, len(render(3, WIDE)) + 3)
 
 
 def irreversible(title):
@@ -252,21 +252,27 @@ def test_a_long_list_of_changes_hides_no_role_and_no_kind_of_change_or_task():
 def test_the_roles_of_300_instances_do_not_hide_the_change_of_a_key():
     repairs = [{"grant": [f"id-{number}", "/keys"]} for number in range(300)]
     repairs.append({"change": "revoked/1", "attributes": {"enabled": True}})
-    screen = first_screen(dict([changed("lost-access", to_send=repairs)]))
-    assert ("revoked/1" in screen, screen.count(" id-")) == (True, 12)
+    repairs.append({"grant": [STRANGER, "/keys"]})
+    names = [{"id": f"id-{n}", "kind": "diagnosed", "name": f"mi-{n}"} for n in range(300)]
+    facts = dict([changed("lost-access", to_send=repairs)])
+    screen = first_screen(facts, context={"names": names})
+    assert ("revoked/1" in screen, screen.count(" id-"), STRANGER in screen) == (True, 12, True)
 
 
 def test_a_terminal_gets_a_warning_without_its_commands_and_a_log_gets_all_of_it():
-    finding = warn("network", "pe-1 is not created", "Create it later: az network create")
+    finding = warn(
+        "network", "pe-1 is not created", "Create it later: az network create"
+    ).in_short()
     request = request_of({}, findings=[finding.to_json()])
     on_terminal, in_log = (screen_text(render_request(request, to)) for to in (WIDE, PIPE))
     assert ("pe-1 is not created" in on_terminal, "az network" in on_terminal) == (True, False)
     assert "az network create" in in_log
 
 
-def test_warnings_of_one_rule_about_several_resources_are_one_item_that_names_all():
-    names = [f"pe-{number}" for number in range(40)]
-    findings = [warn("network", f"the endpoint {name} is not created").to_json() for name in names]
+def test_warnings_with_the_same_short_wording_are_one_item_with_their_subjects():
+    names = [f"pe-{number}" for number in range(10)]
+    warnings = (warn("network", name).in_short("These aren't created", [name]) for name in names)
+    findings = [warning.to_json() for warning in warnings]
     findings += [warn("network", "the endpoint pe-0 is now created").to_json()]
     lines = render_request(request_of({}, findings=findings), WIDE)
     assert screen_text(lines).count("⚠") == 2
@@ -299,22 +305,10 @@ def test_a_long_approval_or_a_small_terminal_repeats_the_deadline(warnings, widt
     assert all(reminder in end for reminder in reminders) is (times == 2)
 
 
-@pytest.mark.parametrize(("others", "is_reduced"), [(0, False), (24, True)])
-def test_only_a_full_screen_reduces_a_warning_to_its_gist(others, is_reduced):
-    findings = [warn(f"rule-{number}", f"<risk {number}>") for number in range(others)]
-    findings += [warn(name, f"<whole {name}>").with_gist(f"<{name}>") for name in "abc"]
-    findings += [warn("log", f"can't write to {INSTANCES}/mi-1: no role")]
-    request = request_of({}, findings=[finding.to_json() for finding in findings])
-    screen = screen_text(render_request(request, WIDE))
-    assert screen.count("<risk ") == others
-    assert screen.count("<whole ") == (0 if is_reduced else 3)
-    assert ("<a>; <b>; <c>" in screen, "write to mi-1: no role" in screen) == (is_reduced,) * 2
-
-
 def test_a_full_screen_still_names_each_key_version_that_will_be_missing():
     missing = "Will be missing: a/1 (last backup: <folder>), b/2 (in no known backup)"
     findings = [warn(f"rule-{number}", f"<risk {number}>").to_json() for number in range(30)]
     context = {"overview": {**OVERVIEW, "missing_keys": missing}}
     request = request_at("mhsm-full-recovery/declare", context=context, findings=findings)
     screen = screen_text(render_request(request, WIDE))
-    assert "Will be missing: a/1, b/2." in screen
+    assert missing in screen

@@ -147,7 +147,7 @@ def test_a_switch_names_the_identities_that_can_get_a_role():
 
 
 def test_a_warning_is_a_sentence_but_names_and_commands_stay_as_they_are():
-    given = [("the key is old", "Rotate it"), ("prod is private", "Run: az login")]
+    given = [("the key is old", "Rotate it."), ("prod is private", "Run: az login")]
     findings = [{"severity": "warn", "message": one, "advice": then} for one, then in given]
     found = prose(findings=findings, context={"source": "prod"})
     assert found.warnings == ("The key is old. Rotate it.", "prod is private. Run: az login")

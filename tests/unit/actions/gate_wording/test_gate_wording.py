@@ -137,11 +137,11 @@ def groups(**members):
         (("refresh-changes", {"source": "a", "target": "b", "unread": "a 403"}), "be compared"),
         (changed("refresh-changes", standby_unread=[REFUSED]), REFUSED),
         (groups(unread="a 503"), "doesn't switch it: a 503"),
-        (groups(written_off=partner("sqlmi-x")), "sqlmi-x is declared permanently lost"),
+        (groups(written_off=partner("sqlmi-x")), "sqlmi-x is declared lost"),
         (groups(elsewhere=partner("sqlmi-x")), "sqlmi-x is out of this run's reach"),
         (
             changed("planned-groups", written_off={"instances": ["sqlmi-x"], "reason": "a fire"}),
-            "sqlmi-x permanently lost. Reason: a fire",
+            "sqlmi-x lost. Reason: a fire",
         ),
         (changed("consumer-keys", unlisted=True, missing={}), "they were not checked"),
         (changed("sqlservers", missing_keys=["ekm"]), "which the servers need: ekm"),

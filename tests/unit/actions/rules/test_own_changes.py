@@ -9,7 +9,8 @@ import pytest
 
 from drengine.actions.rules.catalogue import RULES
 from drengine.actions.rules.contract import RuleContext
-from drengine.actions.rules.target import UNKNOWN_ADMINISTRATORS, UNKNOWN_DOMAIN
+from drengine.actions.rules.earlier_problems import UNKNOWN_ADMINISTRATORS
+from drengine.actions.rules.target import UNKNOWN_DOMAIN
 from drengine.engine.state.own_changes import OwnStep, OwnWork
 from drengine.runbook.types.findings import Severity
 from drengine.runbook.types.plan import CloudIdentity

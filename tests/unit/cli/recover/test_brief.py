@@ -27,7 +27,7 @@ __all__ = ["purged"]  # a fixture
 @pytest.mark.parametrize(
     ("finding", "inputs", "shown"),
     [
-        (warn("consumer", "files: 404", brief="files has no key"), {}, "⚠ files has no key\n"),
+        (warn("consumer", "files: 404").in_short("files has no key"), {}, "⚠ files has no key\n"),
         (warn("settings", "history is lost", brief=""), {}, ""),
         (warn("T02", "Azure removed fog"), {}, "⚠ Use the primary.\n"),
         (warn("inventory", "no canary row", subject="b"), {}, ""),

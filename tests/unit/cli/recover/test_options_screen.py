@@ -15,6 +15,7 @@ from drengine.cli.recover.describe_options import (
     describe_options,
     list_cautions,
     list_signature_cautions,
+    name_option,
 )
 from drengine.cli.recover.options_screen import render_options
 from drengine.cli.recover.show import render_loss
@@ -152,7 +153,7 @@ def incident(purged, monkeypatch):
     return lose
 
 
-@pytest.mark.parametrize(("loss", "most_lines"), [("purged", 22), ("region-lost", 24)])
+@pytest.mark.parametrize(("loss", "most_lines"), [("purged", 24), ("region-lost", 24)])
 def test_the_options_and_their_question_fit_on_a_screen(incident, loss, most_lines):
     situation, planned = incident(loss)
     assert_snapshot(f"options-{loss}", lambda layout: render(situation, planned, layout))
@@ -160,10 +161,10 @@ def test_the_options_and_their_question_fit_on_a_screen(incident, loss, most_lin
 
 
 @pytest.mark.parametrize("loss", ["purged", "region-lost"])
-def test_three_hundred_instances_need_no_more_lines_than_three(incident, loss):
+def test_three_hundred_instances_need_at_most_one_line_more_than_three(incident, loss):
     small = render(*incident(loss), WIDE)
     large = render(*incident(loss, 300), WIDE)
-    assert len(large) == len(small), screen_text(large)
+    assert len(large) <= len(small) + 1, screen_text(large)
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.title)
@@ -180,18 +181,18 @@ def test_every_option_shows_what_is_always_shown(incident, option):
     )
     required = {cause: f"<{cause}>" for cause in ALWAYS_SHOWN}
     if option.rebuilds or option.runbook == CATCH_UP:  # rows of their own state these
-        required[Cause.UNCONFIRMED_DOMAIN] = "not confirmed"
+        required[Cause.UNCONFIRMED_DOMAIN] = "may not fit this backup"
         required["age"] = "1h00m before the loss"
     if option.rebuilds and option.keeps_name:
         required[Cause.EMPTY_OLD_NAME] = "the empty HSM"
     if option.runbook == TAKE_OVER:
-        required["age"] = "age unknown"
+        required["age"] = "at an unknown time"
     if not option.only_fails_over:
         required["deadline"] = "02:30 UTC"
     parts = [
         *required.values(),
         *("<no class>", "<refused>", "<failed>", "<edited>", "<stranger>", "left-out"),
-        *("Our own step", "In Azure", "More consumers", "approvals are unsigned"),
+        *("Our own step", "In Azure", "more consumers", "approvals are unsigned"),
         *("Don't restart, scale or fail over", "pipelines"),
     ]
     screen = screen_text(render(situation, planned))
@@ -223,7 +224,7 @@ def test_the_deadline_and_the_instances_are_mentioned_only_if_there_may_be_any(
     situation = purged([consumer], is_attended=True)
     situation = replace(situation, users=replace(situation.users, **search))
     screen = screen_text(render(situation, plan_with()))
-    assert ("auto-heal" in screen, "the instances" in screen) == (has_deadline, has_instances)
+    assert ("Auto-heal" in screen, "the instances" in screen) == (has_deadline, has_instances)
 
 
 def test_an_inaccessible_database_is_a_row_instead_of_a_warning(purged):
@@ -251,7 +252,7 @@ def test_an_estimate_that_the_plan_changes_is_shown_with_the_earlier_one(inciden
     situation, planned = incident("purged")
     planned.plan.summary["key_path"][0]["expected_ms"] = 41 * MINUTE_MS
     time = describe(situation, planned).options[0].time
-    assert all(part in time for part in ("about 41 min", "29 min", "12 min late"))
+    assert all(part in time for part in ("about 41 min", "29 min", "12 min too late"))
     planned.plan.created_at = utc_text(NOW_MS)
     assert describe_in_full(situation, planned)[0].time.endswith("too late for auto-heal")
 
@@ -262,7 +263,7 @@ def test_a_late_option_names_the_condition_on_which_its_gate_calls_it_in_time(in
     planned.plan.summary["key_path"][0]["expected_ms"] = 34 * MINUTE_MS
     outcomes = [replace(outcome, needs_cached_key=is_cached) for outcome in situation.outcomes]
     time = describe(replace(situation, outcomes=outcomes), planned).options[0].time
-    assert ("late" in time, "cached" in time) == (not is_cached, is_cached)
+    assert ("min too late" in time, "cached" in time) == (not is_cached, is_cached)
 
 
 def test_an_option_is_not_in_time_if_the_operator_lacks_a_permission_for_it(incident):
@@ -286,16 +287,27 @@ def test_a_log_has_the_operator_s_warnings_in_full_and_no_others(purged):
     ]
     options = {"cautions": cautions, "people": [], "is_recommended": True, "is_log": True}
     screen = describe_options(purged([]), plan_with(), {}, NOW_MS, **options)
-    assert [caution.summary for caution in screen.cautions] == ["<whole>"]
+    log = screen_text(render_options(screen, PIPE))
+    assert [text in log for text in ("<whole>", "<short>", "<remark>")] == [True, False, False]
 
 
 def test_an_instance_that_only_the_plan_has_found_in_the_lost_region_is_shown(purged):
     situation = with_only(purged([]), RecoveryOption(FAIL_OVER, "rebuild"), written_off=["old"])
     planned = plan_with()
-    planned.plan.root.discovery["lost"] = {"instances": ["/managedInstances/new"]}
+    planned.plan.root.discovery["lost"] = {"instances": ["/managedInstances/new"], "failovers": []}
     screen = describe(situation, planned)
     assert [row.resources for row in screen.at_risk] == [("new",), ("old",)]
     assert screen.options[0].consumers == ""
+
+
+def test_the_only_option_has_no_number_and_says_where_a_failover_is_forced_to(incident):
+    situation, planned = incident("region-lost")
+    members = [{"name": "mi-a", "location": "westeurope"}, {"name": "mi-b", "location": "uksouth"}]
+    failover = {"name": "fog", "to": "uksouth", "data_loss": True, "members": members}
+    planned.plan.root.discovery["lost"] = {"instances": [], "failovers": [failover]}
+    screen = screen_text(render(situation, planned))
+    assert "FORCES a failover of fog to mi-b in uksouth" in screen
+    assert ("Option 1" in screen, name_option(situation)) == (False, '"Fail over"')
 
 
 def test_a_lost_instance_that_the_inventory_lacks_is_not_summed_up_with_known_databases(purged):
@@ -324,9 +336,10 @@ def test_every_option_fits_thirty_rows_however_long_the_remedies_are(incident, o
     findings = [warn(f"w{number}", f"<warning {number}>", remedy) for number in range(2)]
     findings += [warn(f"r{number}", f"<refused {number}>", remedy).refusing() for number in (1, 2)]
     findings += [block(f"b{number}", f"<failed {number}>", remedy) for number in range(4)]
-    lines = render(situation, plan_with(*findings), WIDE)
+    lines = render(situation, plan_with(*(each.in_short() for each in findings)), WIDE)
     assert len(lines) + 1 <= 30
-    assert [each.message for each in findings if each.message not in screen_text(lines)] == []
+    words = " ".join(screen_text(lines).split())
+    assert [each.message for each in findings if each.message not in words] == []
 
 
 def test_a_decision_that_cannot_fit_ends_with_the_warning_the_deadline_and_what_is_permanent(

@@ -10,6 +10,7 @@ from support.revoked_access import (
     ACCESS,
     BATCH,
     KEY_ACCEPTANCE,
+    KEYS,
     MI,
     REVOCATION,
     ROLE_ACCEPTANCE,
@@ -20,12 +21,15 @@ from support.revoked_access import (
     role,
 )
 
+from drengine.actions.gate_wording.findings import caution_of
 from drengine.common.canonical_json import plain
 from drengine.common.errors import InputError
+from drengine.engine.state.tasks import JobKind, ManualTask
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.left_out import LEFT_OUT_CONSUMERS, LeftOut
 from drengine.estate.access.revocations import Standing, judge_revoked, list_revoked
 from drengine.estate.consumers.key_state import DISABLED, Cause, KeyState
+from drengine.estate.differences.records import Kind
 from drengine.runbook.types.runbook import RunClass
 
 
@@ -77,6 +81,34 @@ def test_each_acceptance_is_shown_but_only_one_in_force_excuses(standing, is_lef
     assert all(word in warning.message for word in ("srv", "olga", "1970-01-01", "offboarded"))
 
 
+@pytest.mark.parametrize(
+    ("principals", "checked", "standing"),
+    [
+        ([], inventory(), Standing.IN_FORCE),
+        (["p-new"], inventory(lost_role()), Standing.IN_FORCE),
+        (["p-new"], inventory(roles=[role("p-new")]), Standing.RETURNED),
+        (["p-new"], inventory(lost(str(Kind.ROLE_MISSING), "/keys r p-new")), Standing.OUTDATED),
+    ],
+)
+def test_a_revocation_survives_a_change_of_identity(principals, checked, standing):
+    checked["consumers"][0]["principals"] = principals
+    assert judge_revoked(ACCESS, checked, {}) is standing
+
+
+def test_a_revocation_survives_a_change_of_key():
+    disabled = inventory(lost("key", "tde/v1", DISABLED), disabled="v1")
+    (access,) = list_revoked(KEY_ACCEPTANCE, disabled, {})
+    disabled["instances"][0]["protector"]["uri"] = f"{KEYS}/tde/v2"
+    assert judge_revoked(access, disabled, {}) is Standing.RETURNED
+
+
+@pytest.mark.parametrize("left_out", [LeftOut((REVOCATION,)), LeftOut(excluded=("srv",))])
+def test_the_task_of_a_consumer_that_is_left_out_begins_with_a_decision(left_out):
+    task = ManualTask("MT-1", "owner", "assign the role")
+    assert left_out.ask_first(task, SRV).job == JobKind.LEFT_OUT
+    assert left_out.ask_first(task, MI) == task
+
+
 def test_a_revocation_excuses_no_other_cause():
     state = KeyState(Cause.NO_IDENTITY, "")
     assert LeftOut((REVOCATION,)).excuse(SRV, state) == state
@@ -114,4 +146,6 @@ def test_a_mistyped_or_contradictory_input_is_refused(include, exclude):
 )
 def test_the_gate_says_that_older_keys_and_roles_give_access_anyway(discovery, may_regain):
     (warning,) = LeftOut((REVOCATION,)).describe({"groups": [], **discovery}, RunClass.INCIDENT)
-    assert ("anyway" in warning.advice) is may_regain
+    caution = caution_of(warning.to_json())
+    assert ("may REGAIN ACCESS" in caution.summary) is may_regain
+    assert ("leaves out" in caution.text) is not may_regain

@@ -1,0 +1,57 @@
+"""Find the risks of a gate's real request that a pipe shows, and a terminal of 100x35 doesn't."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+
+from drengine.cli.decisions.request_text import render_request
+from drengine.common.azure_ids import GUID
+from drengine.common.cautions import Audience, select_cautions
+from drengine.engine.trust.approval import Asked
+from drengine.runs.decisions.offline import RequestFile
+from support.snapshots import PIPE, WIDE, screen_text
+
+TERMINAL = replace(WIDE, height=35)
+RISKS = {
+    "a loss": r"\blos(t|es?|s)\b|destroy|drops?\b|missing|lack",
+    "a final step": r"(can't|cannot) be undone|permanently",
+    "a forced failover": r"\bforced? ",
+    "access that returns": r"regain|access again",
+    "a compromised key": r"compromised",
+    "a temporary role": r"temporar|remove (it|them) afterwards",
+    "a lock-out": r"lock-out",
+    "an open firewall": r"(all|every) network",
+    "a value without a signature": r"unsigned|not signed",
+}
+"""A short wording may use other words than the full one, but must name the same kind of risk."""
+
+
+def list_hidden_risks(body) -> Iterator[str]:
+    """Yield what the first screen of a recorded request lacks."""
+    asked = Asked("r-1", "", "incident", True, body["step"], 1, "", "", body["facts"])
+    request = RequestFile(asked, body)
+    pipe, terminal = (
+        " ".join(screen_text(render_request(request, layout)).split())
+        for layout in (PIPE, TERMINAL)
+    )
+
+    def is_shown(*wordings):
+        return any(" ".join(text.split()).rstrip(".") in terminal for text in wordings if text)
+
+    for caution in select_cautions(request.screen.cautions, Audience.APPROVER):
+        if not is_shown(caution.text, caution.summary, caution.count_note):
+            yield caution.text
+    for change in request.screen.changes:
+        if not is_shown(change.text, change.short, change.count_note, change.known_holder):
+            yield change.text
+    for risk, words in RISKS.items():
+        said = re.search(rf".{{0,80}}({words}).{{0,40}}", pipe, re.IGNORECASE)
+        if said and not re.search(words, terminal, re.IGNORECASE):
+            yield f"{risk}: {said[0]}"
+    named = {known["id"] for known in body.get("context", {}).get("names", ())}
+    for word in pipe.split():  # a whole word, because a resource id has a subscription's id
+        principal = word.strip("().,:;")
+        if GUID.fullmatch(principal) and principal not in named and principal not in terminal:
+            yield f"the unknown principal {principal}"
