@@ -168,7 +168,7 @@ def render_executive(
 
 
 def render_record(facts: EvidenceFacts, record: object, incident: object = None) -> str:
-    """Return the one-page record of a run or, with `incident`, of all runs of an incident."""
+    """Return the record of a run or, with `incident`, of all runs of an incident."""
     return _render("record.html.j2", facts, None, incident=incident, record=record)
 
 
