@@ -290,10 +290,10 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
     seen = sum(name.partition("/")[0].lower() in recorded for name in databases)
     written_off = max(sum(recorded.values()) - seen, 0)
     on_partner = sum(recorded.get(instance, 0) for instance in list_replaced_instances(facts))
-    on_servers = facts.users.server_databases.values() if facts.users else ()
+    on_servers = facts.users.server_databases if facts.users else {}
     # A paused database has its key, and resumes with the next connection.
-    online += sum(is_online(status) or is_paused(status) for status in on_servers)
-    total = len(databases) + len(on_servers)
+    online += sum(is_online(status) or is_paused(status) for status in on_servers.values())
+    total = len({*databases, *on_servers})
     return DatabaseCount(
         online, total, len(to_reseed), without, written_off, on_partner, len(on_servers)
     )

@@ -145,7 +145,8 @@ def inaccessible_databases(facts: EvidenceFacts) -> list[str]:
 
 def last_statuses(facts: EvidenceFacts) -> dict[str, str]:
     """Return `instance/database` -> the status in which it was last seen."""
-    return {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
+    statuses = {f"{look.instance}/{look.name}": look.status for look in facts.database_looks}
+    return {**statuses, **(facts.users.server_databases if facts.users else {})}
 
 
 def verification_message(facts: EvidenceFacts, action: str) -> str:
