@@ -20,6 +20,7 @@ from drengine.cli.recover.describe_options import (
     describe_options,
     list_cautions,
     list_signature_cautions,
+    name_option,
 )
 from drengine.cli.recover.options_screen import render_options
 from drengine.cli.recover.outages import OutageReport
@@ -47,7 +48,7 @@ from drengine.protect.probe.files import read_healthy_ms, read_noticed_ms
 from drengine.recover.planner.compare_options import ChoiceNeeded
 from drengine.recover.planner.fill_inputs import InputsMissing
 from drengine.recover.planner.find_options import RecoverRequest, RecoverySituation, identify_hsm
-from drengine.recover.planner.needed_people import people_for
+from drengine.recover.planner.needed_people import describe_people
 from drengine.recover.planner.options import CATCH_UP, RecoveryOption
 from drengine.recover.planner.plan_request import Recovery
 from drengine.recover.planner.reader import AzureReader, EarlierReads
@@ -265,7 +266,7 @@ class TerminalPlanner:
             show_plan(planned, self.out, self.sign_in.kind or USUAL_AUTH, now_ms)
         with self.home.open(only_reads=True) as store:
             inventory = inventory_in(planned.plan.root.inputs, store)
-        people = people_for(situation, situation.chosen, planned.plan)
+        people = describe_people(situation, planned.plan)
         cautions = [*recovery.cautions, *list_cautions(situation, planned, inventory, now_ms)]
         if people and self.start.approvers is None:
             cautions += list_signature_cautions(situation)
@@ -275,7 +276,7 @@ class TerminalPlanner:
             inventory,
             now_ms,
             cautions=cautions,
-            people=people,
+            people=[people],
             is_recommended=is_proposed,
             is_log=not (self.verbose or sys.stdout.isatty()),
         )
@@ -343,10 +344,8 @@ class TerminalPlanner:
             other += "c to change an input, "
             choices.append("c")
         details = f"{other}or d" if other else "d"
-        what = " (the repair)" if situation.is_repair else ""
-        question = (
-            f"Start option {planned_number}{what}{despite}? Or type {details} for details. [y/N]"
-        )
+        name = name_option(situation)
+        question = f"Start option {name}{despite}? Or type {details} for details. [y/N]"
         may_start = situation.kit or self.is_without_kit
         answer = ask_choice(question, *choices) if may_start else ""
         while answer in ("c", "d"):

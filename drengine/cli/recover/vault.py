@@ -8,16 +8,16 @@ from typing import Final
 from drengine.actions.vaults.read_vault import SQL_KINDS
 from drengine.cli import output
 from drengine.cli.asking import ask_choice
-from drengine.cli.decision_screen import LEAVE_INSTANCES
 from drengine.cli.layout import current_layout
 from drengine.cli.recover import show
 from drengine.cli.recover.chain_screen import LABEL_WIDTH, describe_outage, render_chains
 from drengine.cli.recover.deadline_row import describe_deadline
+from drengine.cli.recover.describe_options import INCOMPLETE_SEARCH
 from drengine.cli.recover.operator import TerminalOperator
 from drengine.cli.recover.options_screen import OptionColumn, OptionsScreen, render_options
 from drengine.cli.runs.write_plan import estimate_key_back, plan_cautions, save_plan, write_plan
 from drengine.cli.terminal import Terminal
-from drengine.common.cautions import Audience, Cause, Caution, select_cautions
+from drengine.common.cautions import LEAVE_INSTANCES, Audience, Cause, Caution, select_cautions
 from drengine.common.errors import GuardError
 from drengine.common.ids import RunId
 from drengine.common.json_values import texts
@@ -33,7 +33,12 @@ from drengine.recover.incident.open_repairs import find_open_repairs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
 from drengine.recover.incident.wrap_up import seal_and_verify, update_kit, write_vault_record
 from drengine.recover.planner.find_options import RecoverRequest
-from drengine.recover.planner.needed_people import describe_approvers
+from drengine.recover.planner.needed_people import (
+    TO_APPROVE,
+    TO_REPAIR,
+    describe_approvers,
+    list_by_purpose,
+)
 from drengine.recover.planner.other_outages import turn_to_other_outage
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.vault_outages import VaultState, read_vault_state
@@ -158,19 +163,21 @@ def _describe_repair(
         time += "; a new Azure role can take ten more"
     cautions = list(plan_cautions(planned, now_ms))
     if vault.gaps:
-        cautions.append(Caution(Cause.UNCHECKED_SCOPE, "More consumers may exist."))
+        cautions.append(Caution(Cause.UNCHECKED_SCOPE, INCOMPLETE_SEARCH))
     if operator.asks_gates:
         cautions.append(Caution(Cause.UNSIGNED_APPROVALS, "Without a kit, approvals are unsigned."))
     has_databases = any(chain.consumer.type in SQL_KINDS for chain in vault.diagnosis.affected)
     gates = (step.gate for step in planned.runbook.steps if step.gate)
-    people = [*(describe_approvers(gate, operator.kit) for gate in gates), *teams, *granting]
+    approvers = [describe_approvers(gate, operator.kit) for gate in gates]
     return OptionsScreen(
         at_risk=(),
         deadline=describe_deadline(estimate, now_ms) if has_databases else "",
         options=[OptionColumn("Repair", time, "", "", "")],
         number=1,
         origins=(),
-        people=[", ".join(dict.fromkeys(people))],
+        people=[
+            list_by_purpose({TO_APPROVE: approvers, TO_REPAIR: teams, "To grant access": granting})
+        ],
         cautions=select_cautions(cautions, Audience.OPERATOR, covered=[Cause.CACHED_KEY]),
         permanent="",
         diagnosed=vault,
@@ -180,7 +187,7 @@ def _describe_repair(
 
 def _agrees(operator: TerminalOperator, vault: VaultState, planned: Planned) -> bool:
     despite = " although a check failed" if planned.blocking else ""
-    question = f"Start option 1 (the repair){despite}? Or type d for details. [y/N]"
+    question = f'Start option "Repair"{despite}? Or type d for details. [y/N]'
     while True:
         answer = ask_choice(question, "y", "yes", "1", "n", "no", "d")
         if answer != "d":

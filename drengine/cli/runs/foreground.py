@@ -19,6 +19,7 @@ from drengine.cli import output
 from drengine.cli.decision_screen import count_rows
 from drengine.cli.layout import LabelRow, current_layout
 from drengine.cli.options import record_run, recording_folder
+from drengine.cli.progress import show_remedies_after_stop
 from drengine.cli.result_screen import render_result
 from drengine.cli.runs.arguments import note_run, run_to_act_on
 from drengine.cli.runs.kit_access import kit_access
@@ -277,6 +278,7 @@ def _show_in_full(
     output.say_wrapped(f"  {highlight_warning(line)}" for line in notices)
     output.say_wrapped(f"  {line}" for line in last)
     if not output.is_plain(sys.stdout):  # in a pipe, the progress lines have shown these
+        show_remedies_after_stop(view)
         output.say_wrapped(failed_check_lines(view, verbose=False))
     output.say_wrapped(needed_lines(view))
 
