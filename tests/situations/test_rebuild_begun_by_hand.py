@@ -148,8 +148,9 @@ class LateNight(Night):
         operator = self.open(
             AtTerminal, "olga", "recover", *named, answers={"Your passphrase": PASS}
         )
-        number = operator.expect(rf"Option (\d): Continue the rebuild on {self.name}")
-        question = operator.expect(r"Start option \d|Type an option's number")
+        label = operator.expect(rf"(Option \d:|Plan:?) +Continue the rebuild on {self.name}")
+        number = label[-2] if label.startswith("Option") else '"'  # an only option has a name
+        question = operator.expect(r"""Start option [\d"]|Type an option's number""")
         # It is the default only if it has the keys, and no consumer points to it yet.
         is_default = question == f"Start option {number}"
         assert is_default == (self.last in ("start_restore", "restore"))

@@ -17,7 +17,7 @@ def describe_deadline(
         return f"30 min after the loss of the key. Databases that get it back later {_IF_LATE}."
     time = format_deadline_time(estimate, now_ms)
     if now_ms >= estimate.ends_ms:
-        text = f"Auto-heal ended at {time}, so inaccessible databases {_IF_LATE}."
+        text = f"Passed at {time}. Without auto-heal, inaccessible databases {_IF_LATE}."
     else:
         left = f"{(estimate.ends_ms - now_ms) // 60_000} min left"
         earlier = " or earlier" if estimate.is_upper_bound else ""

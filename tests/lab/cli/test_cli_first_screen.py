@@ -62,7 +62,7 @@ def test_the_first_screen_waits_for_at_most_thirty_requests_in_a_row(lab, estate
     after = (folder / "rounds.log").read_text().removeprefix(before)
     assert "prefix=runs" in after, "someone else may have started meanwhile"
     screen = " ".join(recover.said.split())
-    assert "a combiner on Linux (olga), a non-custodian witness" in screen
+    assert "1 person to run the ceremony on Linux (olga), 1 witness" in screen
     assert "database-owner" not in screen.partition("Start option")[0]
 
 

@@ -178,7 +178,7 @@ def test_a_standby_is_found_and_another_way_can_be_named(own_lab, tmp_path):
     words = ("recover", "--hsm", "contoso--hsm", "--class", "drill")
     code, said = typed(own_lab.home, tmp_path, {}, *words, "--verbose")
     assert code == 0, said
-    assert re.search(r"Option 1: switch to its standby \S+-standby, with the keys of\s+20", said)
+    assert re.search(r"[Ss]witch to its standby \S+-standby, with the keys of\s+20", said)
     root = json.loads((tmp_path / "plan.json").read_bytes())["root"]
     assert root["runbook"]["name"] == "mhsm-standby-takeover"
     assert root["inputs"]["standby_hsm"] == "contoso--hsm-standby"

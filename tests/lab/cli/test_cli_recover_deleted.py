@@ -37,7 +37,7 @@ def test_four_answers_undelete_and_back_up_the_hsm_and_leave_two_tasks(lab, tmp_
     inputs = ("--input", "soak=0s", "--input", "autoheal_window=12h")
 
     with Recover(env, tmp_path, answers, *inputs) as recover:
-        recover.expect(r"a new one at the end, to\s+https://")
+        recover.expect(r"ends with a backup to\s+https://")
         recover.expect(r"Back up the HSM to\s+https://")
         assert recover.finish() == 0
 
