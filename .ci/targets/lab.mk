@@ -44,6 +44,7 @@ drill-load: $(READY)
 tenant: $(READY)
 	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.tenant $(TENANT_ARGS)
 	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.scan
+	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.second_outage
 
 .PHONY: what-if
 what-if: $(READY)
