@@ -26,7 +26,7 @@ from drengine.driver.context import (
 from drengine.driver.environment import Environment
 from drengine.driver.gate_overview import begins_restore, gate_overview
 from drengine.driver.principal_names import find_principal_names, read_backup_identity
-from drengine.driver.reopen_gate import describe_asking_again, read_gate_in_mid_run
+from drengine.driver.reopen_gate import describe_asking_again, describe_news, read_gate_in_mid_run
 from drengine.engine.core.scope import confirms_operator, evaluate_text, expression_scope
 from drengine.engine.run_state import read_state
 from drengine.engine.state.records import RecordType, with_excerpts
@@ -126,6 +126,8 @@ async def request_gate(active_run: RunContext, step_id: str) -> None:
         request.setdefault("context", {})["names"] = names
     if plan.cloud.name in NATIONAL_GRAPH_HOSTS:
         request.setdefault("context", {})["cloud"] = plan.cloud.name
+    if asked_again:
+        asked_again |= describe_news(active_run, request)
     request["digest"] = digest(request)
     record_step(active_run, RecordType.GATE_REQUESTED, step_id, request, exchanges)
 
