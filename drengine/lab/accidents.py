@@ -19,8 +19,8 @@ from drengine.lab.arm import roles as azure_roles
 from drengine.lab.arm import scope, subscription, vaults
 from drengine.lab.arm.attached_identities import attach_identities
 from drengine.lab.blob.domain import ARM_ACCOUNTS
-from drengine.lab.consumers import disk_sets, key_use
-from drengine.lab.consumers.estate import keys_of
+from drengine.lab.consumers import key_use
+from drengine.lab.consumers.estate import STORE_KINDS, keys_of
 from drengine.lab.hsm import keystore, network, roles, state, vault_access
 from drengine.lab.http_messages import LabFault
 from drengine.lab.sql import state as sql
@@ -135,8 +135,8 @@ def _destroy(tx: Tx, target: str) -> Doc:
 
 
 def list_consumers(tx: Tx) -> list[tuple[str, Doc]]:
-    """Return store kind and document of instances, servers, and sets and accounts with a key."""
-    kinds = (*_SQL_KINDS, disk_sets.KIND, ARM_ACCOUNTS)
+    """Return store kind and document of instances, servers, and other resources with a key."""
+    kinds = (*_SQL_KINDS, *STORE_KINDS)
     resources = [(kind, document) for kind in kinds for _, document in tx.find(kind)]
     return [(kind, doc) for kind, doc in resources if kind in _SQL_KINDS or doc.get("held")]
 

@@ -78,7 +78,7 @@ def _add_scopes(tx: Tx, main_subscription: str, spec: EstateSpec) -> None:
         default_group = spec.resource_group if part is spec else part.source_hsm
         groups.add((MAIN, default_group))
         consumer_specs: list[InstanceSpec | ConsumerSpec] = [*part.instances, *part.sql_servers]
-        consumer_specs += part.consumers
+        consumer_specs += [*part.consumers, *part.logic_apps]
         for consumer in consumer_specs:
             groups.add((consumer.subscription, consumer.resource_group or default_group))
     for account in spec.dns_zone_accounts:
@@ -124,7 +124,9 @@ def is_built(lab: Lab) -> bool:
 
 def build(lab: Lab, spec: EstateSpec) -> None:
     """Create all resources of the estate, take the first backup, and mark the estate as built."""
-    identity = LabHome(lab.home).identity()
+    identity = operator = LabHome(lab.home).identity()
+    if lab.settings.operator_roles.strip().lower() == "reader":  # it has no access to any data
+        identity = replace(operator, object_id=str(uuid.uuid5(uuid.UUID(operator.tenant), "owner")))
     _generate_rsa_keys(lab, spec)
     custodian_keys = [lab.keys.take(CUSTODIAN_BITS) for _ in range(spec.custodians)]
     folder = LabHome(lab.home).custodians
@@ -146,11 +148,9 @@ def build(lab: Lab, spec: EstateSpec) -> None:
                 _extend_hsm(tx, hsm["arm_id"], part.second_region)
         _build_dns_zone_accounts(tx, identity.subscription, spec)
         group_id = source_hsm["arm_id"].partition("/providers/")[0]
-        consumer_principals = [
-            *sql_estate.principal_ids(identity.subscription, spec),
-            *consumers.vault_principal_ids(identity.subscription, spec),
-        ]
-        principals = {"operators": [identity.object_id], "consumers": consumer_principals}
+        principals = consumers.vault_principal_ids(identity.subscription, spec)
+        principals["consumers"][:0] = sql_estate.principal_ids(identity.subscription, spec)
+        principals["operators"] = [identity.object_id]
         vaults.build_estate_vaults(lab, tx, spec, group_id, principals)
         consumers.build(tx, identity.subscription, identity.tenant, spec)
     for part in spec.others:
@@ -160,7 +160,7 @@ def build(lab: Lab, spec: EstateSpec) -> None:
     with lab.store.transaction() as tx:
         _build_network(lab, tx, spec, source_hsm["arm_id"])
         private_access.make_vaults_private(tx, spec, group_id, lab.settings.client_address)
-        governance.build(tx, identity, spec, lab.settings, backup_principal)
+        governance.build(tx, operator, spec, lab.settings, backup_principal)
     backup_folder = _take_backup(lab, spec)
     with lab.store.transaction() as tx:
         meta = tx.get(arm_scope.META, arm_scope.ESTATE) or {}

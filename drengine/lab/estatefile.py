@@ -43,6 +43,7 @@ _HINT: Final = "'drengine explain lab' lists what an estate file may say."
 _BUILT_IN_ESTATES: Final = Path(__file__).with_name("estates")
 _ANY_TEXT: Final = re.compile(r".+")
 _CONSUMERS: Final = ("disk_encryption_sets", "storage_accounts")
+_SERVICES: Final = ("postgres_servers", "keyed_databases", "logic_apps")
 _SIZES: Final = {"RSA-HSM": RSA_SIZES, "oct-HSM": OCT_SIZES}
 # libyaml is a hundred times faster, if it is installed.
 _Loader: Final = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -290,7 +291,7 @@ def _check_scale(members: dict[str, Any]) -> None:
     }
     for name, value in _require_object(members["scale"], ("scale",), limits).items():
         _check_integer(value, ("scale", name), *limits[name])
-    for name in ("keys", "groups", "standalone", "sql_servers", *_CONSUMERS):
+    for name in ("keys", "groups", "standalone", "sql_servers", *_CONSUMERS, *_SERVICES):
         if name in members:
             raise _InvalidMember((name,), "an estate of a scale has no parts of its own.")
 
@@ -304,9 +305,12 @@ def _check_parts(members: dict[str, Any]) -> None:
     for part in ("standalone", "sql_servers"):
         for instance, path in _require_list(members.get(part, []), (part,)):
             _check_instance(instance, path, can_stop=part == "standalone")
-    for part in _CONSUMERS:
+    for part in (*_CONSUMERS, *_SERVICES):
+        spec_class = spec.DatabaseSpec if part == "keyed_databases" else spec.ConsumerSpec
         for consumer, path in _require_list(members.get(part, []), (part,)):
-            _check_consumer(consumer, path, is_account=part == "storage_accounts")
+            _check_consumer(
+                consumer, path, is_account=part == "storage_accounts", spec_class=spec_class
+            )
     for group, path in _require_list(members.get("groups", []), ("groups",)):
         _check_group(group, path)
 
@@ -315,7 +319,7 @@ def _check_vault(value: Any, where: Where) -> None:
     vault = _require_fields(value, where, spec.VaultSpec)
     _check_text(vault["name"], (*where, "name"), NAME, "3 to 24 letters, digits and hyphens")
     _check_text(vault["location"], (*where, "location"))
-    for flag in ("purge_protection", "uses_roles", "private"):
+    for flag in ("purge_protection", "uses_roles", "private", "untidy"):
         _check_boolean(vault.get(flag, True), (*where, flag))
     for key, path in _require_list(vault.get("keys", []), (*where, "keys")):
         _check_key(key, path)
@@ -398,7 +402,7 @@ def _check_placement(estate: spec.EstateSpec) -> None:
         if estate.connectivity_subscription == "":
             raise _InvalidMember(("dns_subscription",), "this needs a 'connectivity_subscription'.")
         references.append((("dns_subscription",), estate.dns_subscription))
-    for part in ("standalone", "sql_servers", "dns_zone_accounts", *_CONSUMERS):
+    for part in ("standalone", "sql_servers", "dns_zone_accounts", *_CONSUMERS, *_SERVICES):
         for number, resource in enumerate(getattr(estate, part)):
             references.append(((part, number, "subscription"), resource.subscription))
     for number, group in enumerate(estate.groups):
@@ -617,7 +621,7 @@ def _check_second_region(estate: spec.EstateSpec) -> None:
 
 
 def _check_consumers(estate: spec.EstateSpec, keys: set[str]) -> None:
-    """Refuse disk encryption sets and storage accounts whose name is taken or whose key is unknown.
+    """Refuse consumers other than SQL's whose name is taken or whose key is unknown.
 
     `keys` has the names of the source HSM's keys in lower case.
     """
@@ -628,7 +632,11 @@ def _check_consumers(estate: spec.EstateSpec, keys: set[str]) -> None:
             path = ("dns_zone_accounts", number, "name")
             raise _InvalidMember(path, f"there is a storage account {account.name!r} already.")
         accounts.append(account.name)
-    for part in _CONSUMERS:
+    for number, database in enumerate(estate.keyed_databases):
+        if all(server.name != database.server for server in estate.sql_servers):
+            text = f"the estate has no SQL server {database.server!r}; add it to 'sql_servers'."
+            raise _InvalidMember(("keyed_databases", number, "server"), text)
+    for part in (*_CONSUMERS, *_SERVICES):
         consumers: tuple[spec.ConsumerSpec, ...] = getattr(estate, part)
         names = _require_unique(part, [consumer.name for consumer in consumers])
         for backup_account in (estate.storage_account, estate.second_storage_account):

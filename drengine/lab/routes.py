@@ -17,7 +17,7 @@ from drengine.lab.arm import (
 )
 from drengine.lab.blob import containers
 from drengine.lab.blob.routes import ROUTES as BLOB_ROUTES
-from drengine.lab.consumers import accounts, disk_sets, resource_graph
+from drengine.lab.consumers import accounts, disk_sets, resource_graph, services
 from drengine.lab.hsm.routes import JOBS as HSM_JOBS
 from drengine.lab.hsm.routes import ROUTES as HSM_ROUTES
 from drengine.lab.service import Route
@@ -40,6 +40,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *containers.ROUTES,
     *accounts.ROUTES,
     *disk_sets.ROUTES,
+    *services.ROUTES,
     *resource_graph.ROUTES,
     *resource_groups.ROUTES,
     *subscription.ROUTES,
@@ -53,4 +54,5 @@ JOBS: Final = {
     **resource_groups.JOBS,
     **HSM_JOBS,
     **SQL_JOBS,
+    **services.JOBS,
 }

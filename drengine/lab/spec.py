@@ -130,11 +130,13 @@ class VaultSpec:
     """Whether Azure roles grant access, instead of access policies."""
     private: bool = False
     """Whether its firewall is closed, and the managed instances have private endpoints."""
+    untidy: bool = False
+    """Whether a deployer may do everything in it, and another team's application reads secrets."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConsumerSpec:
-    """One disk encryption set or storage account that uses a customer-managed key."""
+    """One resource, other than a SQL instance or server, that uses or names a key."""
 
     name: str
     location: str
@@ -144,6 +146,14 @@ class ConsumerSpec:
     subscription: str = MAIN
     vault: str = ""
     """Name of the Key Vault that has `key`; empty means the source HSM."""
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseSpec(ConsumerSpec):
+    """One SQL database with a key of its own. It is placed like its server."""
+
+    server: str = ""
+    """The name of one of the estate's `sql_servers`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,6 +227,10 @@ class EstateSpec:
     dns_zone_accounts: tuple[DnsZoneAccountSpec, ...] = ()
     sql_servers: tuple[InstanceSpec, ...] = ()
     """SQL Database servers."""
+    postgres_servers: tuple[ConsumerSpec, ...] = ()
+    keyed_databases: tuple[DatabaseSpec, ...] = ()
+    logic_apps: tuple[ConsumerSpec, ...] = ()
+    """They only name their key, and have no access to it."""
     hsms: int = 1
     """How many HSMs have these keys and instances: the source and `others`."""
     subscriptions: tuple[SubscriptionSpec, ...] = ()
@@ -282,12 +296,16 @@ class EstateSpec:
             disk_encryption_sets=(),
             storage_accounts=(),
             sql_servers=(),
+            postgres_servers=(),
+            keyed_databases=(),
+            logic_apps=(),
         )
 
     @property
     def consumers(self) -> tuple[ConsumerSpec, ...]:
-        """The consumers of the source HSM's keys that hold no databases."""
-        return (*self.disk_encryption_sets, *self.storage_accounts)
+        """The consumers other than SQL instances and servers."""
+        others = (*self.postgres_servers, *self.keyed_databases)
+        return (*self.disk_encryption_sets, *self.storage_accounts, *others)
 
 
 def from_document(document: dict[str, Any]) -> EstateSpec:

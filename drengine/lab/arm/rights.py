@@ -46,7 +46,10 @@ _QUERIES: Final = ("Microsoft.ResourceGraph/*", "*/checkPolicyRestrictions/actio
 _OWN_PERMISSIONS_PATH: Final = "/providers/microsoft.authorization/permissions"
 _LIMITED_OPERATOR: Final = ("lab.meta", "operator-has-assignments")
 _POLLS: Final = ("*/locations/*operation*/read", "*/operationresults/read", "*/subscriptions/read")
-"""Addressed to a subscription, but open to anyone with a role somewhere in it."""
+"""Addressed to a subscription, but open to anyone with a role somewhere in it.
+
+SQL checks the permission for its polls (Azure/azure-rest-api-specs issue 13700).
+"""
 _LIMITED_PRINCIPAL: Final = "arm.limited-principal"
 CUSTOM_ROLE: Final = "arm.role-definition"
 _FILTERED_LIST: Final = re.compile(
@@ -133,8 +136,8 @@ def actions_of_role(tx: Tx, role_id: str) -> tuple[str, ...]:
 def require(permissions: CallerPermissions, request: Request) -> None:
     """Raise a 403 unless the caller's permissions allow a request.
 
-    For a subscription-wide list or a poll, any role in the subscription is enough; such a list is
-    filtered afterwards. Callers may always read their own permissions.
+    For a subscription-wide list or a poll outside SQL, any role in the subscription is enough; such
+    a list is filtered afterwards. Callers may always read their own permissions.
     """
     if request.path.lower().endswith(_OWN_PERMISSIONS_PATH):
         return
@@ -144,7 +147,7 @@ def require(permissions: CallerPermissions, request: Request) -> None:
     elif not request.path.lower().startswith("/subscriptions/"):
         # The tenant's own lists and Resource Graph need no role.
         is_allowed = not _matches_any(action, permissions.lacking)
-    elif _matches_any(action, _POLLS):
+    elif _matches_any(action, _POLLS) and not action.lower().startswith("microsoft.sql/"):
         has_role = permissions.has_role_in(request.path.split("/")[2])
         is_allowed = has_role and not _matches_any(action, permissions.lacking)
     else:

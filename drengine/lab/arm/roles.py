@@ -189,7 +189,7 @@ def revoke_all(tx: Tx, principal: str) -> None:
                     blob.revoke_roles(tx, blob_scope, principal)
 
 
-def assign(tx: Tx, role_name: str, principal: str, scope: str) -> None:
+def assign(tx: Tx, role_name: str, principal: str, scope: str, *, is_group: bool = False) -> None:
     """Assign a role to a principal or a group, with immediate effect."""
     (role,) = (guid for guid, name in _role_names(tx).items() if name == role_name)
     name = str(uuid.uuid5(uuid.NAMESPACE_URL, f"{scope} {principal} {role}".lower()))
@@ -199,7 +199,7 @@ def assign(tx: Tx, role_name: str, principal: str, scope: str) -> None:
         "role": role,
         "definition": f"{scope.partition('/resourceGroups/')[0]}{_DEFINITIONS}/{role}",
         "principal": principal.lower(),
-        "type": "Group" if group else "ServicePrincipal",
+        "type": "Group" if group or is_group else "ServicePrincipal",
         "scope": scope,
         "from_ms": tx.now_ms,
     }

@@ -34,8 +34,14 @@ _MAX_POLICIES: Final = 1024
 _GRANTS: Final = {
     "operators": ("Key Vault Crypto Officer", ["all"]),
     "consumers": ("Key Vault Crypto Service Encryption User", ["get", "wrapKey", "unwrapKey"]),
+    "listers": (
+        "Key Vault Crypto Service Encryption User",
+        ["get", "list", "wrapKey", "unwrapKey"],
+    ),
 }
 """The role, or else the key permissions, that an estate's vault grants."""
+DEPLOYER: Final = "0f0f0f0f-0000-4000-8000-00000000000d"
+OTHER_APPLICATION: Final = "0f0f0f0f-0000-4000-8000-00000000000a"
 
 
 def _arm_id(call: LabCall) -> str:
@@ -333,11 +339,13 @@ def build_estate_vaults(
 ) -> None:
     """Create the vaults of an estate, each with its own keys and those that it copies.
 
-    `principals` has the object ids of `operators` and `consumers`. Operators may do everything with
-    keys. Consumers may use the keys of each vault that has any.
+    `principals` has the object ids of each kind in `_GRANTS`. Operators may do everything with
+    keys. The others may use the keys of each vault that has any.
     """
     for vault in spec.vaults:
-        grantees = principals if vault.keys or vault.copy_of else {**principals, "consumers": []}
+        grantees = principals
+        if not (vault.keys or vault.copy_of):
+            grantees = {"operators": principals["operators"]}
         _build_vault(lab, tx, vault, f"{group_id}/providers/{PROVIDER}/{vault.name}", grantees)
     for vault in spec.vaults:
         for key in vault.keys:
@@ -360,12 +368,22 @@ def _build_vault(
 ) -> None:
     policies = []
     for kind, (role, permissions) in _GRANTS.items():
-        for principal in principals[kind]:
+        for principal in principals.get(kind, ()):
             if vault.uses_roles:
                 roles.assign(tx, role, principal, arm_id)
             else:
                 policy = {"tenantId": lab.tenant, "objectId": principal}
                 policies.append({**policy, "permissions": {"keys": permissions}})
+    if vault.untidy and vault.uses_roles:
+        # A pipeline is usually in a group, whose role the vault inherits.
+        group_id = arm_id.partition("/providers/")[0]
+        roles.assign(tx, "Key Vault Crypto Officer", DEPLOYER, group_id, is_group=True)
+        roles.assign(tx, "Reader", OTHER_APPLICATION, arm_id)
+    elif vault.untidy:
+        everything = {kind: ["all"] for kind in ("keys", "secrets", "certificates")}
+        others = {DEPLOYER: everything, OTHER_APPLICATION: {"secrets": ["get", "list"]}}
+        for principal, granted in others.items():
+            policies.append({"tenantId": lab.tenant, "objectId": principal, "permissions": granted})
     properties = {
         "accessPolicies": policies,
         "sku": {"family": "A", "name": "premium"},  # its keys are those of an HSM

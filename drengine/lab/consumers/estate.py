@@ -1,11 +1,11 @@
-"""Builds the disk encryption sets and the customers' storage accounts of an estate."""
+"""Builds an estate's consumers other than SQL instances and servers."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from drengine.lab.blob import domain as blob
-from drengine.lab.consumers import accounts, disk_sets, key_use
+from drengine.lab.consumers import accounts, disk_sets, key_use, services
 from drengine.lab.hsm.state import VAULT_MARK, host_of
 from drengine.lab.service import type_of
 from drengine.lab.spec import ConsumerSpec, EstateSpec
@@ -14,6 +14,7 @@ from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
 DISKS_PER_SET: Final = 2
+STORE_KINDS: Final = (disk_sets.KIND, blob.ARM_ACCOUNTS, services.KIND)
 
 
 def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
@@ -21,34 +22,55 @@ def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str,
     specs_by_type = (
         (disk_sets.PROVIDER, spec.disk_encryption_sets),
         (accounts.PROVIDER, spec.storage_accounts),
+        (services.POSTGRES, spec.postgres_servers),
+        (services.LOGIC_APP, spec.logic_apps),
     )
     consumers = []
     for kind, consumer_specs in specs_by_type:
         for consumer in consumer_specs:
             scope = sql_estate.scope_for(subscription, spec, consumer)
             consumers.append((kind, f"{scope.path}/providers/{kind}/{consumer.name}", consumer))
+    servers = {server.name: server for server in spec.sql_servers}
+    for database in spec.keyed_databases:
+        path = sql_estate.scope_for(subscription, spec, servers[database.server]).path
+        arm_id = (
+            f"{path}/providers/Microsoft.Sql/servers/{database.server}/databases/{database.name}"
+        )
+        consumers.append((services.DATABASE, arm_id, database))
     return consumers
+
+
+def _list_key_users(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
+    return [row for row in _list_consumers(subscription, spec) if row[0] != services.LOGIC_APP]
 
 
 def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
     """Return the object ids of the consumers' identities, which need a role on the HSM."""
-    return [key_use.principal_of(arm_id) for _, arm_id, _ in _list_consumers(subscription, spec)]
+    return [key_use.principal_of(arm_id) for _, arm_id, _ in _list_key_users(subscription, spec)]
 
 
-def vault_principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
-    """Return the object ids of the identities of the consumers whose key is in a vault."""
-    consumers = _list_consumers(subscription, spec)
-    return [key_use.principal_of(arm_id) for _, arm_id, consumer in consumers if consumer.vault]
+def vault_principal_ids(subscription: str, spec: EstateSpec) -> dict[str, list[str]]:
+    """Return the object ids of the consumers whose key is in a vault, by what they need there."""
+    ids: dict[str, list[str]] = {"consumers": [], "listers": []}
+    for kind, arm_id, consumer in _list_key_users(subscription, spec):
+        if consumer.vault:
+            ids["listers" if kind == services.POSTGRES else "consumers"].append(
+                key_use.principal_of(arm_id)
+            )
+    return ids
 
 
 def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
-    """Create the estate's disk encryption sets and its storage accounts with customer-managed keys.
+    """Create the estate's consumers other than SQL instances and servers.
 
-    Each gets a system-assigned identity, and a data key wrapped by the newest version of its key.
+    Each gets an identity, and a data key wrapped by the newest version of its key.
     """
     for kind, arm_id, consumer in _list_consumers(subscription, spec):
         holder = consumer.vault.lower() + VAULT_MARK if consumer.vault else spec.source_hsm
         wrapped_data_key = key_use.new_wrapped_data_key(tx, holder, consumer.key)
+        if kind not in (disk_sets.PROVIDER, accounts.PROVIDER):
+            services.create(tx, arm_id, consumer.location, tenant, wrapped_data_key)
+            continue
         identity = {
             "type": "SystemAssigned",
             "principalId": key_use.principal_of(arm_id),
@@ -79,8 +101,8 @@ def build(tx: Tx, subscription: str, tenant: str, spec: EstateSpec) -> None:
 
 
 def describe(tx: Tx) -> list[dict[str, Any]]:
-    """Return the SQL servers, and the sets and accounts with a key, for the lab's status."""
-    documents = [doc for kind in (disk_sets.KIND, blob.ARM_ACCOUNTS) for _, doc in tx.find(kind)]
+    """Return the consumers other than managed instances, for the lab's status."""
+    documents = [doc for kind in STORE_KINDS for _, doc in tx.find(kind)]
     # `held` is the wrapped data key, which a resource has only if it uses a customer-managed key.
     consumers = [doc for doc in documents if doc.get("held")]
     consumers += [server for _, server in tx.find(sql.SERVERS)]
@@ -88,8 +110,8 @@ def describe(tx: Tx) -> list[dict[str, Any]]:
 
 
 def keys_of(tx: Tx) -> set[str]:
-    """Return the names of the keys that disk encryption sets, accounts and SQL servers use."""
-    documents = [doc for kind in (disk_sets.KIND, blob.ARM_ACCOUNTS) for _, doc in tx.find(kind)]
+    """Return the names of the keys that consumers other than managed instances use."""
+    documents = [doc for kind in STORE_KINDS for _, doc in tx.find(kind)]
     documents += [scope for doc in documents for scope in doc.get("scopes", {}).values()]
     uris = [doc["held"]["uri"] for doc in documents if doc.get("held")]
     uris += [row["uri"] for key, row in tx.find(sql.KEYS) if sql.is_server(key)]

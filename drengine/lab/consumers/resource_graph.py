@@ -20,7 +20,7 @@ The third finds storage accounts, private DNS zones or private endpoints, by `wh
 and, optionally, `where name == 'NAME'` or `where tostring(properties) contains 'TEXT'`.
 
 The client chooses the host, the tag and the columns after `project`; other queries are refused.
-The text search covers only the lab's resources that use keys. Resources that the caller can't read
+The text search covers only resources that can name keys. Resources that the caller can't read
 are left out silently, and everything is shown as it was `graph_lag` ago.
 """
 
@@ -35,7 +35,7 @@ from typing import Any, Final
 
 from drengine.lab.arm import network_api, rights, scope, vaults
 from drengine.lab.arm import resource as hsms
-from drengine.lab.consumers import accounts, disk_sets
+from drengine.lab.consumers import accounts, disk_sets, services
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import LabCall, arm_routes, type_of
@@ -72,9 +72,10 @@ _TYPE_QUERY: Final = re.compile(
 
 
 def _consumer_resources(tx: Tx) -> Iterator[dict[str, Any]]:
-    """Yield the bodies of all disk encryption sets, storage accounts, instances and SQL servers."""
+    """Yield the bodies of all resources that can name a key."""
     yield from disk_sets.all_sets(tx)
     yield from accounts.all_accounts(tx)
+    yield from services.all_services(tx)
     for kind in (sql.INSTANCES, sql.SERVERS):
         for key, doc in tx.find(kind):
             yield arm_documents.instance_body(tx, key, doc)

@@ -133,11 +133,17 @@ def require_newest(lab: Lab, caller: Caller, uri: str) -> None:
     raise SqlKeyError(refusal("OldGenerationOfAKVKeyBeingUsedError"))
 
 
+def list_versions(lab: Lab, caller: Caller, uri: str) -> list[dict[str, Any]]:
+    """Return the first page of the versions of a key; `uri` must include a version."""
+    versionless_uri, _, _ = uri.rpartition("/")
+    return list(_send_key_request(lab, caller, versionless_uri, "GET", "/versions", None)["value"])
+
+
 def _is_newest_enabled(lab: Lab, caller: Caller, uri: str) -> bool:
     """Return whether every version of a key that is newer than `uri` is disabled."""
-    versionless_uri, _, _ = uri.rpartition("/")
-    versions = _send_key_request(lab, caller, versionless_uri, "GET", "/versions", None)["value"]
-    enabled = [version for version in versions if version["attributes"]["enabled"]]
+    enabled = [
+        version for version in list_versions(lab, caller, uri) if version["attributes"]["enabled"]
+    ]
     # Versions are listed oldest first, and several may have been created in one second.
     enabled.sort(key=lambda version: int(version["attributes"]["created"]))
     return bool(enabled) and enabled[-1]["kid"].lower() == uri.lower()
