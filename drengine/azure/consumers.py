@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeAlias
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 from drengine.azure.all_subscriptions import Tenant
 from drengine.azure.arm import ArmDocuments
@@ -34,7 +34,7 @@ from drengine.common.errors import AzureError, Throttled
 from drengine.common.gather import Listing, each, gather
 from drengine.engine.state.operations import Operation
 from drengine.estate.api_versions import DISKS_API, SQL, STORAGE_API
-from drengine.estate.azure_resources import Consumer, Database, InstanceKey, Protector
+from drengine.estate.azure_resources import Consumer, Database, InstanceKey, KeyIdentity, Protector
 from drengine.estate.consumers.key_users import (
     GRAPH,
     KeyUsers,
@@ -47,10 +47,13 @@ from drengine.estate.consumers.kinds import (
     DISK_SET,
     FIRST_TAG,
     KEY_CONFIRMED,
+    KINDS,
     SCOPE,
     SENT_WITH_KEY,
     SQL_SERVER,
     STORAGE_ACCOUNT,
+    KeySlot,
+    KeyUse,
     kind_of,
 )
 
@@ -59,6 +62,8 @@ _Documents: TypeAlias = Mapping[str, Mapping[str, Any]]
 
 _PROTECTOR: Final = "encryptionProtector/current"
 _ADDRESS: Final = re.compile(r"https://[\w.-]+(?::\d+)?(?:/\S*)?", re.IGNORECASE)
+_KEY_URI: Final = re.compile(r"https://[^/]+/keys/[\w-]+(?:/[0-9a-f]{32})?/?", re.IGNORECASE)
+_IDENTITY_ID: Final = re.compile(r"/subscriptions/[^&]+", re.IGNORECASE)
 _OK: Final = 200
 _APIS: Final = {DISK_SET: DISKS_API, STORAGE_ACCOUNT: STORAGE_API, SQL_SERVER: SQL.newest}
 _LISTED_AS: Final = {
@@ -155,17 +160,29 @@ class ArmConsumers:
 
     async def read(self, consumer: Consumer) -> Consumer | None:
         """Return a consumer's current state; None if it doesn't exist."""
-        version = _APIS[consumer.type]
-        doc = await self._documents.find(
-            f"reading {consumer.name}", quote(consumer.id), version, absent=_ABSENT
-        )
+        if consumer.type == SCOPE:
+            account_id = consumer.id.rsplit("/", 2)[0]
+            account, scope = await gather(
+                self._find(consumer.name, account_id, STORAGE_API),
+                self._find(consumer.name, consumer.id, STORAGE_API),
+            )
+            return parse_encryption_scope(account, scope) if account and scope else None
+        use = kind_of(consumer.type).key_use or KeyUse()
+        doc = await self._find(consumer.name, consumer.id, use.api_version or _APIS[consumer.type])
         if doc is None:
             return None
+        if use.slots:
+            keyless = replace(consumer, key_uri="", identity=None)
+            return _with_slot(keyless, doc, urlsplit(consumer.key_uri).hostname or "")
         if consumer.type != SQL_SERVER:
             return parse_consumer(doc)
         protector = await self.protector(consumer.id)
         server = parse_consumer(doc, protector.uri)
         return replace(server, auto_rotation=protector.auto_rotation, used_uri=protector.used_uri)
+
+    async def _find(self, name: str, resource_id: str, version: str) -> dict[str, Any] | None:
+        what = f"reading {name}"
+        return await self._documents.find(what, quote(resource_id), version, absent=_ABSENT)
 
     async def start_repoint(self, consumer: Consumer, kid: str) -> Operation:
         """Start switching a disk encryption set or storage account to the key at the URL `kid`."""
@@ -234,11 +251,12 @@ class ArmConsumers:
         return [database for database in map(parse_database, docs) if database.name != "master"]
 
     async def start_revalidate(self, server: str) -> Operation | None:
-        """Ask a server to check its protector, and its inaccessible databases, again.
+        """Ask a server, or a database with its own key, to check its protector again.
 
         Return the operation to poll, or None if the check finished at once.
         """
-        what = f"asking the server {_server_name(server)} to check its key again"
+        kind = "database" if part_of_id(server, "databases") else "server"
+        what = f"asking the {kind} {server.rpartition('/')[2]} to check its key again"
         path = quote(f"{server}/{_PROTECTOR}/revalidate")
         response = await self._documents.send(what, "POST", path, SQL.newest)
         return None if response.status == _OK else posted_operation(what, response, server)
@@ -306,10 +324,8 @@ class ArmConsumers:
         """
         if indexed.type not in _APIS:
             return None
-        what = f"reading {indexed.name}"
-        version = _APIS[indexed.type]
         try:
-            return await self._documents.find(what, quote(indexed.id), version, absent=_ABSENT)
+            return await self._find(indexed.name, indexed.id, _APIS[indexed.type])
         except AzureError as error:
             errors[indexed.id.lower()] = error
             return None
@@ -452,7 +468,13 @@ def _error_to_record(kind: str, error: AzureError) -> AzureError:
     """
     if kind != STORAGE_ACCOUNT or not isinstance(error, Throttled):
         return error
-    return AzureError(error.message, status=error.status, service_code=error.service_code)
+    return AzureError(
+        error.outcome,
+        operation=error.operation,
+        scope=error.scope,
+        status=error.status,
+        service_code=error.service_code,
+    )
 
 
 def _server_name(server: str) -> str:
@@ -508,36 +530,98 @@ def _with_key(uri: str, siblings: Mapping[str, Any]) -> str:
 def parse_graph_row(row: Mapping[str, Any], host: str) -> Consumer:
     """Convert a Resource Graph row to a consumer. Missing columns are derived from its id."""
     resource_id = str(row.get("id") or "")
-    linked = list(dict.fromkeys(keys_in(row.get("properties"), host)))
-    return Consumer(
+    addresses = [*keys_in(row.get("properties"), host)] or [str(row.get("keyUri") or "")]
+    kind = str(row.get("type") or "").lower()
+    if kind not in KINDS:
+        addresses = [_without_operation(address) for address in addresses]
+    addresses.sort(key=lambda address: "/keys/" not in address.lower())
+    has_address = any(keys_in(row.get("properties"), host))
+    consumer = Consumer(
         id=resource_id,
-        type=str(row.get("type") or "").lower(),
+        type=kind,
         name=str(row.get("name") or resource_id.rpartition("/")[2]),
         resource_group=str(row.get("resourceGroup") or part_of_id(resource_id, "resourceGroups")),
         location=region_key(str(row.get("location") or "")),
         subscription=str(row.get("subscriptionId") or part_of_id(resource_id, "subscriptions")),
-        key_uri=linked[0] if linked else str(row.get("keyUri") or ""),
-        linked=tuple(sorted(linked)),
+        key_uri=addresses[0],
+        linked=tuple(sorted(set(addresses))) if has_address else (),
         key_settings=tuple(sorted(key_settings(row.get("properties"), host))),
         principals=principals_of(row.get("identity") or {}),
-        state=_health_of(row.get("properties")),
+        state=_health_of(row.get("properties"), kind_of(kind).key_use),
     )
+    return _with_slot(consumer, row, host)
 
 
-def _health_of(properties: object) -> str:
-    """Return the state of a flexible server, SQL database or Cosmos DB account; "" if unknown.
+def _without_operation(address: str) -> str:
+    """Return a key's URI as it is. Of another URL below `/keys`, return only the store's address.
+
+    A Logic App, for example, has `/keys/NAME/backup` in its definition.
+    """
+    if "/keys/" not in address.lower() or _KEY_URI.fullmatch(address):
+        return address
+    return address[: address.lower().index("/keys/")]
+
+
+def _with_slot(consumer: Consumer, doc: Mapping[str, Any], host: str) -> Consumer:
+    """Add the key that a service's row locates on `host`, with its identity and the state."""
+    use, properties = kind_of(consumer.type).key_use or KeyUse(), doc.get("properties")
+    for slot in use.slots:
+        for key_uri in keys_in(_values_at(properties, slot.key), host):
+            state = _health_of(properties, use)
+            if slot != use.slots[0] and state == "Inaccessible":
+                state = ""  # that is about its main key
+            return replace(
+                consumer,
+                key_uri=key_uri,
+                state=state,
+                principals=principals_of(doc.get("identity") or {}),
+                identity=_parse_slot_identity(doc, use, slot),
+            )
+    return consumer
+
+
+def _parse_slot_identity(doc: Mapping[str, Any], use: KeyUse, slot: KeySlot) -> KeyIdentity | None:
+    """Return the identity that uses a slot's key; None if it isn't shown, or is the service's."""
+    identity, properties = doc.get("identity") or {}, doc.get("properties")
+    named = str(next(iter(_values_at(properties, slot.identity)), ""))
+    # Cosmos DB writes `UserAssignedIdentity=ID&FederatedClientId=APPLICATION`.
+    application = named.lower().partition("&federatedclientid=")[2]
+    application = next(iter(_values_at(properties, slot.federation)), application)
+    assigned = identity.get("userAssignedIdentities") or {}
+    if match := _IDENTITY_ID.search(named):
+        return parse_key_identity(identity, match[0], application)
+    is_default = use.has_default_identity and not named
+    if is_default and len(assigned) == 1 and not identity.get("principalId"):
+        return parse_key_identity(identity, min(assigned), application)
+    if named.lower().startswith("systemassigned") or (is_default and identity.get("principalId")):
+        return parse_key_identity(identity, "", application)
+    return None
+
+
+def _values_at(value: object, path: str) -> list[Any]:
+    """Return the values at a dotted path, in any letter case, and through each entry of a list."""
+    if isinstance(value, list):
+        return [found for entry in value for found in _values_at(entry, path)]
+    name, _, rest = path.partition(".")
+    members = value.items() if isinstance(value, dict) else ()
+    values = [member for key, member in members if key.lower() == name.lower() and member]
+    return _values_at(values, rest) if rest else values
+
+
+def _health_of(properties: object, use: KeyUse | None) -> str:
+    """Return a resource's state, from where its row says, or else the usual places; "" if unknown.
 
     A revoked customer-managed key gives `Inaccessible`, and a confirmed one `KEY_CONFIRMED`.
     """
-    if not isinstance(properties, dict):
+    paths = (use.state, "state", "status") if use else ("state", "status")
+    state = next((value for path in paths for value in _values_at(properties, path)), None)
+    if not isinstance(state, str):
         return ""
-    key_status = str(properties.get("customerManagedKeyStatus") or "").lower()
-    if "revoked" in key_status:
+    if " " not in state:
+        return normalize_word(state)
+    if "revoked" in state.lower():  # Cosmos DB's state is a sentence
         return "Inaccessible"
-    if "key confirmed" in key_status:
-        return KEY_CONFIRMED
-    state = properties.get("state") or properties.get("status")
-    return normalize_word(state) if isinstance(state, str) else ""
+    return KEY_CONFIRMED if "key confirmed" in state.lower() else ""
 
 
 def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
@@ -554,6 +638,8 @@ def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
     identity = doc.get("identity") or {}
     if str(doc["type"]).lower() == DISK_SET and not identity.get("principalId"):
         key_identity = min(identity.get("userAssignedIdentities") or [""])  # it names no primary
+    application = (encryption.get("identity") or {}).get("federatedIdentityClientId")
+    application = application or properties.get("federatedClientId")
     active_key = str((properties.get("activeKey") or {}).get("keyUrl") or "")
     account_key = encryption.get("keyvaultproperties") or {}
     if properties.get("previousKeys"):  # a key rotation is in progress
@@ -569,7 +655,7 @@ def parse_consumer(doc: Mapping[str, Any], key_uri: str = "") -> Consumer:
         subscription=part_of_id(resource_id, "subscriptions"),
         key_uri=key_uri or active_key or _account_key(encryption),
         principals=principals_of(identity, key_identity),
-        identity=parse_key_identity(identity, key_identity),
+        identity=parse_key_identity(identity, key_identity, application),
         state=state,
         used_uri=str(account_key.get("currentVersionedKeyIdentifier") or ""),
         first=str((doc.get("tags") or {}).get(FIRST_TAG)).lower() in ("yes", "true"),

@@ -235,6 +235,7 @@ def _parse_listed_version(listed_key: Mapping[str, Any]) -> KeyVersion:
         updated=attributes.get("updated"),
         nbf=attributes.get("nbf"),
         exp=attributes.get("exp"),
+        is_managed=bool(listed_key.get("managed")),
     )
 
 
@@ -328,6 +329,7 @@ def parse_key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -
         tags=dict(bundle.get("tags") or {}),
         external=external if external or has_external else None,
         exportable=bool(attributes.get("exportable")),
+        is_managed=bool(bundle.get("managed")),
     )
 
 

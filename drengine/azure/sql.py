@@ -454,20 +454,34 @@ def parse_instance(doc: Mapping[str, Any]) -> Instance:
         tier=str((doc.get("sku") or {}).get("tier") or ""),
         fqdn=str(properties.get("fullyQualifiedDomainName") or ""),
         principals=principals_of(doc.get("identity") or {}, primary),
-        identity=parse_key_identity(doc.get("identity") or {}, primary),
+        identity=parse_key_identity(
+            doc.get("identity") or {}, primary, properties.get("federatedClientId")
+        ),
         key_id=str(properties.get("keyId") or ""),
         backup_redundancy=str(properties.get("currentBackupStorageRedundancy") or ""),
         tags=dict(doc.get("tags") or {}),
     )
 
 
-def parse_key_identity(identity: Mapping[str, Any], primary: str) -> KeyIdentity:
-    """Return the identity that uses a resource's key, with the parameters of `principals_of`."""
+def parse_key_identity(
+    identity: Mapping[str, Any], primary: str, application: object = None
+) -> KeyIdentity:
+    """Return the identity that uses a resource's key, with the parameters of `principals_of`.
+
+    `application` is its federated client id. Azure shows a removed one as `None` or as zeros.
+    """
     assigned = identity.get("userAssignedIdentities") or {}
     primary = next((name for name in assigned if name.lower() == primary.lower()), primary)
     used = assigned.get(primary) if primary else identity
     principal = str((used or {}).get("principalId") or "")
-    return KeyIdentity(principal, primary, tuple(assigned), bool(identity.get("principalId")))
+    return KeyIdentity(
+        principal,
+        primary,
+        tuple(assigned),
+        bool(identity.get("principalId")),
+        str(identity.get("tenantId") or ""),
+        is_federated=str(application).strip("0-").lower() not in ("", "none"),
+    )
 
 
 def principals_of(identity: Mapping[str, Any], primary: str = "") -> tuple[str, ...]:

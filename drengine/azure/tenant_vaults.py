@@ -221,13 +221,14 @@ def parse_vault_resource(doc: Mapping[str, Any]) -> VaultResource:
         entry = policies.setdefault(str(policy.get("objectId")).lower(), {})
         for kind, granted in (policy.get("permissions") or {}).items():
             entry[kind] = list(dict.fromkeys([*entry.get(kind, ()), *(granted or ())]))
-    statuses = {}
+    statuses, connections = {}, {}
     for connection in properties.get("privateEndpointConnections") or ():
         details = connection.get("properties") or {}
         endpoint = (details.get("privateEndpoint") or {}).get("id")
         status = str((details.get("privateLinkServiceConnectionState") or {}).get("status")).lower()
         if endpoint and status != "approved":
             statuses[str(endpoint)] = status
+            connections[str(endpoint)] = str(connection.get("id"))
     return VaultResource(
         id=str(doc.get("id") or ""),
         name=str(doc.get("name") or ""),
@@ -241,6 +242,7 @@ def parse_vault_resource(doc: Mapping[str, Any]) -> VaultResource:
         public_access=str(properties.get("publicNetworkAccess") or ""),
         private_endpoints=tuple(approved_endpoints(properties)),
         unapproved_endpoints=statuses,
+        connections=connections,
         tags=dict(doc.get("tags") or {}),
     )
 

@@ -1,6 +1,7 @@
 """The API version of every request to Azure, whether drengine sends it or prints its command.
 
-No other module names a version. `azure/api_versions.py` falls back to older tested versions.
+No other module names a version, except a service's row in `consumers/kinds.py`.
+`azure/api_versions.py` falls back to older tested versions.
 """
 
 from __future__ import annotations

@@ -218,6 +218,7 @@ class KeyVersion(Fact):
         external: id of the key outside Azure that it represents, empty for any other key, None
             if the HSM's API version does not return it.
         exportable: whether the private key can be released to a trusted environment.
+        is_managed: it belongs to a vault's certificate, so Azure refuses every change of the key.
     """
 
     name: str
@@ -239,12 +240,13 @@ class KeyVersion(Fact):
     tags: dict[str, str] = field(default_factory=dict)
     external: str | None = ""
     exportable: bool = field(default=False, compare=False)
+    is_managed: bool = field(default=False, compare=False)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the fact without `exportable`, which inventories and approved facts lack."""
+        """Return the fact without the last two members, which inventories and approvals lack."""
         # `asdict` copies each value, which is too slow for the versions of a full HSM.
         document = {member.name: getattr(self, member.name) for member in fields(self)}
-        del document["exportable"]
+        del document["exportable"], document["is_managed"]
         return {**document, "tags": dict(self.tags)}
 
     @property
@@ -372,12 +374,16 @@ class KeyIdentity:
         principal: its object id; empty if the document has none.
         resource_id: that of a user-assigned identity; empty for the system-assigned one.
         assigned: the ids of all the resource's user-assigned identities.
+        tenant: that of the resource's identities; empty if the document doesn't show it.
+        is_federated: it signs in as an application of the key's tenant, which has the permission.
     """
 
     principal: str
     resource_id: str = ""
     assigned: tuple[str, ...] = ()
     has_system_assigned: bool = False
+    tenant: str = field(default="", compare=False)
+    is_federated: bool = False
 
 
 @dataclass(frozen=True, slots=True)

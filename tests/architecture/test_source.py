@@ -39,10 +39,11 @@ def test_every_module_says_what_it_is_for(modules):
     assert [file for file, module in modules.items() if not ast.get_docstring(module.tree)] == []
 
 
-def test_only_the_table_and_the_lab_name_an_api_version(modules):
+def test_only_the_tables_and_the_lab_name_an_api_version(modules):
     version = re.compile(r"api-version=\d|^(20\d\d-\d\d-\d\d(-preview)?|7\.\d)$")
     files = {file for file, module in modules.items() if any(map(version.search, module.texts))}
-    assert {file for file in files if not file.startswith("lab/")} == {"estate/api_versions.py"}
+    tables = {"estate/api_versions.py", "estate/consumers/kinds.py"}
+    assert {file for file in files if not file.startswith("lab/")} == tables
 
 
 def test_the_manual_and_the_runbooks_print_the_versions_of_the_table():

@@ -16,7 +16,15 @@ from support.without_kit import GATE, Recover, usual_answers
 
 from drengine.lab import commands
 from drengine.lab.client import LoopbackClient
-from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec, KeySpec, VaultSpec
+from drengine.lab.spec import (
+    ConsumerSpec,
+    DatabaseSpec,
+    EstateSpec,
+    GroupSpec,
+    InstanceSpec,
+    KeySpec,
+    VaultSpec,
+)
 from drengine.lab.tokens import mint_token
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -35,6 +43,15 @@ PAIR = replace(
     standalone=(),
     groups=(GroupSpec("fog", ALONE.standalone[0], "mi-b", NORTH),),
     vaults=(*ALONE.vaults, VaultSpec("kv--ne", NORTH, copy_of="kv--we")),
+)
+MIXED = replace(
+    ALONE,
+    vaults=(VaultSpec("kv--we", WEST, KEYS, untidy=True),),
+    sql_servers=(InstanceSpec("sql-a", WEST, ("shop",), "tde", vault="kv--we"),),
+    keyed_databases=(DatabaseSpec("tenant1", WEST, "tde", vault="kv--we", server="sql-a"),),
+    postgres_servers=(ConsumerSpec("pg-a", WEST, "tde", vault="kv--we"),),
+    disk_encryption_sets=(ConsumerSpec("des-a", WEST, "tde", vault="kv--we"),),
+    logic_apps=(ConsumerSpec("nightly", WEST, "tde", vault="kv--we"),),
 )
 CHANGES = ("vault.", "hsm.key.update", "hsm.key.recover", "arm.role.", "sql.protector", "sql.key")
 NO_SOAK = ("--input", "soak=0s")
@@ -132,6 +149,28 @@ def test_with_either_vault_of_a_group_lost_only_its_instance_is_named_and_repair
             assert_recovered(operator)
         assert estate.changes == [change]
         assert [row["path"] for row in estate.requests if "/secrets" in row["path"]] == []
+
+
+def test_after_wiped_policies_every_service_gets_its_own_back_and_a_mention_gets_none(build):
+    estate = build(MIXED)
+
+    def read_policies():
+        policies = estate.send("GET", estate.vault_path("kv--we"))["properties"]["accessPolicies"]
+        return {row["objectId"]: sorted(row["permissions"].get("keys", ())) for row in policies}
+
+    before = read_policies()
+    victims = ("mi-a", "sql-a", "tenant1", "pg-a", "des-a")
+    estate.suffer(*(f"access-revoked kv--we:{name}" for name in victims))
+    estate.suffer(seconds=2100)  # so that the databases need a revalidation
+    with estate.recover() as operator:
+        assert operator.finish() == 10, operator.said  # PostgreSQL takes an hour
+    print(operator.said, estate.run("actions", "list").stdout)
+    said = " ".join(operator.said.split())
+    assert read_policies() == before
+    assert re.findall(r"(\d+) databases are inaccessible", said) == ["3", "3"]
+    assert "partly recovered (not confirmed: pg-a)" in said
+    assert "4 of 5 consumers" in said
+    assert "3 of 3 SQL databases online" in said
 
 
 def test_a_cause_that_shows_only_after_the_undelete_needs_a_second_approval(build):

@@ -47,8 +47,9 @@ class FakeVault:
     async def recover_vault(self, deleted: Any, _: str) -> None:
         self.sent.append(("undelete", deleted.id))
 
-    async def add_policy(self, vault_id: str, principal: str) -> None:
+    async def add_policy(self, vault_id: str, principal: str, permissions: tuple[str, ...]) -> None:
         self.sent.append(("policy", vault_id, principal))
+        self.permissions_added = permissions
 
     async def put_key_role(self, scope: str, principal: str) -> None:
         self.sent.append(("role", scope, principal))
@@ -73,6 +74,8 @@ class FakeVault:
             inputs={"target_vault": "kv"},
             plan={"key_vault": {"consumers": consumers}},
             steps=(Step("step", StepKind.ACTION, action=REPAIRS_VAULT),),
-            by_action={DIAGNOSES_VAULT: SimpleNamespace(outputs={"repairs": self.repairs})},
+            by_action={
+                DIAGNOSES_VAULT: SimpleNamespace(outputs={"repairs": self.repairs, "state": {}})
+            },
             **more,
         )

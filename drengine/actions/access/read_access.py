@@ -32,7 +32,13 @@ from drengine.estate.azure_resources import Consumer, Database, HsmTrace, Instan
 from drengine.estate.consumers.database_listing import describe_unchecked
 from drengine.estate.consumers.database_status import has_replication_fault, is_inaccessible
 from drengine.estate.consumers.key_users import KeyUsers
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, SWITCHED, only_names_hsm
+from drengine.estate.consumers.kinds import (
+    MANAGED_INSTANCE,
+    SQL_DATABASE,
+    SQL_SERVER,
+    kind_of,
+    only_names_hsm,
+)
 from drengine.estate.inventory import Inventory
 from drengine.estate.stopped_consumers import is_stopped
 
@@ -105,7 +111,7 @@ async def read_access(
     )
     if reading.is_hsm_lost or not running:
         return reading
-    needed = [uri for access in running for uri in access.needed_keys]
+    needed = [uri for access in running for uri in (*access.needed_keys, *access.spare_keys)]
     linked = [uri for access in running for uri in access.resource.linked if hsm.holds(uri)]
     keys, roles, faults = await gather(
         read_keys(cloud.hsm(hsm.uri), needed, now_ms),
@@ -124,8 +130,10 @@ async def read_consumer(
     awaits_reseeding: AwaitsReseeding | None = None,
 ) -> ConsumerAccess | None:
     """Read a consumer and its databases; None if it is gone, stopped or uses no key of the HSM."""
+    use = kind_of(known.type).key_use
+    is_from_graph = use is not None and use.state  # which may show a state late
     try:
-        consumer = known if is_current else await _read_again(cloud, known)
+        consumer = known if is_current and not is_from_graph else await _read_again(cloud, known)
         if consumer is None or is_stopped(consumer.state) or only_names_hsm(consumer):
             return None
         if not hsm.holds(consumer.key_uri):
@@ -151,12 +159,12 @@ async def read_consumer(
 
 
 async def _read_again(cloud: Cloud, known: Consumer) -> Consumer | None:
-    """Return a consumer's present state. Only a search shows the kinds that no run switches."""
-    if known.type in SWITCHED:
+    """Return a consumer's present state. Only a search shows the kinds without `key_use`."""
+    if kind_of(known.type).key_use is None:
+        return known
+    if known.type != MANAGED_INSTANCE:
         consumer = await cloud.consumers.read(known)
         return replace(consumer, linked=known.linked) if consumer else None
-    if known.type != MANAGED_INSTANCE:
-        return known
     instance = await cloud.sql.get(known.id)
     if instance is None or instance.is_stopped:
         return None
@@ -168,6 +176,8 @@ async def _read_again(cloud: Cloud, known: Consumer) -> Consumer | None:
 async def _read_inaccessible(cloud: Cloud, consumer: Consumer) -> Sequence[Database]:
     if consumer.type == MANAGED_INSTANCE:
         return await cloud.sql.inaccessible(consumer.id)
+    if consumer.type == SQL_DATABASE and is_inaccessible(consumer.state):
+        return [Database(consumer.id.rpartition("/")[2], consumer.state)]
     if consumer.type != SQL_SERVER:
         return ()
     databases = await cloud.consumers.databases(consumer.id)

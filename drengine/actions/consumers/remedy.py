@@ -32,12 +32,10 @@ from drengine.estate.consumers.key_state import (
 )
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.consumers.kinds import (
-    COSMOS_ACCOUNT,
     MANAGED_INSTANCE,
-    MYSQL_SERVER,
-    POSTGRES_SERVER,
     SQL_DATABASE,
     SQL_SERVER,
+    KeyUse,
     Switch,
     kind_of,
     lacks_hsm_in_region,
@@ -54,15 +52,6 @@ IF_REFUSED: Final = f"if Azure refuses a switch without the old key, {_LAST_RESO
 
 _COSMOS_APPLICATION: Final = "a232010e-820c-4083-83bb-3ace5fc29d0b"
 """The application id of the identity that all Cosmos DB accounts share."""
-
-_IF_INACCESSIBLE: Final = {
-    COSMOS_ACCOUNT: (
-        "remove the cause that its customerManagedKeyStatus names, and allow an hour for it to heal"
-    ),
-    MYSQL_SERVER: "in the Azure portal, open its Data encryption page and select Revalidate key",
-    POSTGRES_SERVER: "check its key, its role and the firewall, and allow an hour for it to heal",
-}
-
 
 _NEEDS_REVALIDATION: Final = ("CMKOperationNotAllowed", "AzureKeyVaultKeyThumbprintIsDifferent")
 _NO_PERMISSION: Final = frozenset({"AuthorizationFailed", "LinkedAuthorizationFailed"})
@@ -133,8 +122,7 @@ def _remedy_for_cause(
     if state.cause is Cause.INACCESSIBLE and consumer.type in (SQL_SERVER, SQL_DATABASE):
         return Remedy("revalidate its key", revalidate_command(consumer))
     if state.cause is Cause.INACCESSIBLE:
-        advice = _IF_INACCESSIBLE.get(consumer.type, "revalidate its key in the Azure portal")
-        return Remedy(advice, show)
+        return Remedy((kind_of(consumer.type).key_use or KeyUse()).comes_back, show)
     if state.cause is Cause.NOT_ONLINE:
         advice = "unless that is intended, restore such a database, or open a support request"
         return Remedy(advice, list_databases_command(consumer))

@@ -232,7 +232,7 @@ def _sort_causes(ctx: StepContext, reading: AccessReading, operator: HsmOperator
     work = _RemainingWork(reading, operator, {cause.id: cause for cause in diagnosis.causes})
     approved = _list_approved(ctx, diagnosis.causes)
     for cause in (*diagnosis.causes, *diagnosis.possible_causes):
-        is_certain = cause.id in work.causes and not cause.is_past
+        is_certain = cause.id in work.causes and not (cause.is_past or cause.is_only_of_others)
         if cause.repair is None or not _is_for_run(ctx, cause):
             if is_certain and _waits_for_people(ctx, work, cause):
                 work.awaited.append(cause)

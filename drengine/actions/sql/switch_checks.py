@@ -28,6 +28,7 @@ from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys, wi
 from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.sql.prove_databases import dropped_databases
+from drengine.actions.vaults.diagnose_vault import list_down_on_servers
 from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import group_of, is_among, part_of_id
 from drengine.common.errors import AzureError
@@ -477,12 +478,13 @@ async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
     in_outage = [database.name for database in outage]
     past_window = {database.name for database in dated} - set(in_outage)
     read_errors = [message for _, message in logs if message]
+    on_servers = await list_down_on_servers(ctx)  # they have the same deadline, but no date
     facts = {
         "cached": _instances_on_cached_keys(ctx, members),
-        "inaccessible": sorted(in_outage),
+        "inaccessible": sorted([*in_outage, *on_servers]),
         "past_window": sorted(past_window),
         "first": first_loss(outage),
-        "undated": sum(not database.lost_at for database in outage),
+        "undated": sum(not database.lost_at for database in outage) + len(on_servers),
         "ended": any(database.has_window_ended for database in outage),
         "unread": next(iter(read_errors), ""),
     }
@@ -555,6 +557,7 @@ FACTS: Final = (
         reads=(
             "incident_at",
             "inventory",
+            "keyvault.consumers",
             "location",
             "own_target",
             "protects_sql",

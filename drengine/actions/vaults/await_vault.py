@@ -17,6 +17,7 @@ from drengine.actions.action import (
     Verified,
     probe_recorded_operation,
 )
+from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.sql.key_access import advise_people
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATION_MS
@@ -37,11 +38,11 @@ from drengine.common.traits import Trait
 from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.estate.access.chain import AccessCause, AccessChain, CauseKind, Diagnosis, Link
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.reading import AccessReading, Barrier, key_name
+from drengine.estate.access.reading import AccessReading, Barrier, ConsumerAccess, key_name
 from drengine.estate.api_versions import SQL
 from drengine.estate.azure_error_codes import revalidation_retry_ms
-from drengine.estate.azure_resources import Consumer
-from drengine.estate.consumers.kinds import SQL_SERVER
+from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.recovery.purpose import REPAIRS_VAULT
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
 from drengine.runbook.types.findings import block, ok
 
@@ -62,26 +63,45 @@ def wait_for_people(obstacles: Sequence[tuple[AccessCause, str]]) -> DrError:
     return wait.with_traits(Trait.PLANNED_WAIT)
 
 
-async def require_access(ctx: StepContext, consumers: Iterable[Consumer] | None = None) -> None:
-    """Diagnose some consumers, by default all, with key validations; see `require_no_cause`."""
-    reading = await with_validations(ctx.cloud, await read_chains(ctx, consumers))
-    await require_no_cause(ctx, reading)
-
-
 async def require_no_cause(ctx: StepContext, reading: AccessReading) -> None:
-    """Check that no link is broken now.
+    """Check that no link of a known service is broken now.
 
     Raises:
         Waiting: people must remove a cause.
     """
     obstacles = []
     for cause in diagnose(reading).causes:
-        if not cause.is_past:
+        if not (cause.is_past or cause.is_only_of_others):
             obstacles += [
                 (cause, line) for line in await _advise_on_unread_keys(ctx, reading, cause)
             ]
             warning = f"{_NOT_APPROVED}\n" if cause.repair or cause.link is Link.HSM else ""
             obstacles.append((cause, warning + advise_people(cause)))
+    if obstacles:
+        raise wait_for_people(obstacles)
+
+
+def is_hidden_by_role(reading: AccessReading, access: ConsumerAccess) -> bool:
+    """Whether only this account's missing role keeps it from reading a consumer's key."""
+    unread = reading.find_key(access.key_in_use).unread
+    return unread is not None and unread.barrier is Barrier.ROLE
+
+
+async def require_readable_keys(
+    ctx: StepContext, reading: AccessReading, doubtful: Iterable[ConsumerAccess]
+) -> None:
+    """Check that this account may read the keys of consumers that nothing else confirms.
+
+    Raises:
+        Waiting: someone must give it that access.
+    """
+    vault, obstacles = vault_in(reading).live, []
+    hidden = (access for access in doubtful if is_hidden_by_role(reading, access))
+    for key in sorted({key_name(access.key_in_use) for access in hidden}):
+        if vault and (grant := await advise_on_access(ctx, reading, vault, key, "list")):
+            problem = f"this account can't read the key {key}, so it can't tell whether that works"
+            cause = AccessCause(CauseKind.KEY_REFUSED, key, problem, grant.advice)
+            obstacles.append((cause, str(grant)))
     if obstacles:
         raise wait_for_people(obstacles)
 
@@ -95,8 +115,7 @@ async def _advise_on_unread_keys(
         return []
     lines = []
     for access in (access for access in reading.consumers if access.resource in cause.consumers):
-        unread = reading.find_key(access.key_in_use).unread
-        if unread and unread.barrier is Barrier.ROLE:
+        if is_hidden_by_role(reading, access):
             grant = await advise_on_access(ctx, reading, vault, key_name(access.key_in_use), "list")
             lines.append(f"{_KEY_FIRST} {grant}")
     return lines
@@ -108,7 +127,8 @@ class AwaitInstances(ReadAction):
     async def start(self, ctx: StepContext) -> JsonObject:
         members = ctx.values["group"]["members"]
         instances = [instance_as_consumer(member["id"], "") for member in members]
-        await require_access(ctx, instances)
+        reading = await with_validations(ctx.cloud, await read_chains(ctx, instances))
+        await require_no_cause(ctx, reading)
         return {}
 
     async def verify(self, ctx: StepContext) -> Verified:
@@ -120,9 +140,9 @@ class AwaitInstances(ReadAction):
 
 
 class RevalidateServers(Action):
-    """Revalidate the key of each SQL Database server that has inaccessible databases.
+    """Revalidate each SQL Database server, and database with its own key, that is inaccessible.
 
-    Source: POST {server}/encryptionProtector/current/revalidate.
+    Source: POST {server or database}/encryptionProtector/current/revalidate.
     """
 
     stays = "databases need their key"
@@ -134,7 +154,10 @@ class RevalidateServers(Action):
             if probed:
                 return probed
         reading = await _read_servers(ctx)
-        if reading and _list_due(diagnose(reading)):
+        if reading and (due := _list_due(diagnose(reading))):
+            if ctx.before.get("server") == due[0].consumer.id and _has_settled(ctx):
+                # Its revalidation has failed, and the key may show why.
+                await require_readable_keys(ctx, reading, [due[0].access])
             return Absent("a server has inaccessible databases")
         if reading:
             await require_no_cause(ctx, reading)
@@ -156,7 +179,11 @@ class RevalidateServers(Action):
 
     async def poll(self, ctx: StepContext, operation: Operation) -> OperationStatus:
         status = await super().poll(ctx, operation)
-        return replace(status, patience_ms=revalidation_retry_ms(status.error_code))
+        patience_ms = revalidation_retry_ms(status.error_code)
+        reading = await _read_servers(ctx) if status.error_code else None
+        if reading and any(is_hidden_by_role(reading, access) for access in reading.consumers):
+            patience_ms = 2 * ROLE_SETTLE_MS  # until `probe` asks for access to the key
+        return replace(status, patience_ms=patience_ms)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Block until the last server's databases are accessible; continue if others aren't."""
@@ -178,13 +205,20 @@ class RevalidateServers(Action):
         return command("az rest --method post --url {}", SQL.printed_url(path))
 
 
+def _has_settled(ctx: StepContext) -> bool:
+    """Whether a grant of the repair has had its time to take effect."""
+    repair = ctx.by_action.get(REPAIRS_VAULT)
+    return repair is not None and ctx.now_ms > (repair.ended_ms or 0) + ROLE_SETTLE_MS
+
+
 def _list_asked_servers(ctx: StepContext) -> Sequence[str]:
     servers: Sequence[str] = ctx.outputs.get(ctx.step, {}).get("asked", ())
     return servers
 
 
 async def _read_servers(ctx: StepContext) -> AccessReading | None:
-    servers = [user for user in list_planned_consumers(ctx) if user.type == SQL_SERVER]
+    uses = ((user, kind_of(user.type).key_use) for user in list_planned_consumers(ctx))
+    servers = [user for user, use in uses if use and use.is_revalidated]
     return await read_chains(ctx, servers) if servers else None
 
 
@@ -230,7 +264,10 @@ ACTIONS: Final = (
             recovers=True,
             needs=NEEDS_VAULT,
             permissions=Permissions(
-                other=("Microsoft.Sql/servers/encryptionProtector/revalidate/action",)
+                other=(
+                    "Microsoft.Sql/servers/encryptionProtector/revalidate/action",
+                    "Microsoft.Sql/servers/databases/encryptionProtector/revalidate/action",
+                )
             ),
         )
     ),

@@ -21,7 +21,13 @@ from drengine.actions.shapes.vault_repair import (
     VaultRepairs,
 )
 from drengine.actions.sql.compare_settings import tags_of
-from drengine.actions.vaults.plan_vault_repairs import list_gaining, plan_repairs
+from drengine.actions.vaults.plan_vault_repairs import (
+    changes_grants,
+    list_gaining,
+    list_unproved,
+    list_without_grant,
+    plan_repairs,
+)
 from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers, search_vaults
 from drengine.actions.vaults.vault_operator import list_needed_teams, list_own_access
 from drengine.common.azure_ids import is_among
@@ -37,7 +43,8 @@ from drengine.estate.access.left_out import EXCLUDE, LeftOut
 from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.access.vault_reading import VaultRead
 from drengine.estate.azure_resources import Consumer
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE
+from drengine.estate.consumers.gaps import store_causes
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.recovery.purpose import DIAGNOSES_VAULT, REPAIRS_VAULT
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok
@@ -45,12 +52,13 @@ from drengine.runbook.types.runbook import RunClass
 
 NEEDS_VAULT: Final = Needs(("target_vault", "keyvault.consumers"))
 OWN_ACCESS: Final = "operator_access"  # an output: see `list_own_access`
+LATER_STATE: Final = "later_state"  # an output: what a second approval adds to `vault-state`
 
 
 async def discover_consumers(ctx: StepContext) -> VaultConsumers:
     """Find a vault, live or deleted, and the consumers of its keys in all subscriptions."""
     name = str(ctx.values["vault"])
-    search = await search_vaults(ctx.cloud, ctx.where, ctx.now_ms, name=name, only_sql=False)
+    search = await search_vaults(ctx.cloud, ctx.where, ctx.now_ms, name=name)
     (reading,) = search.readings
     return {
         "resource_id": vault_in(reading).id,
@@ -58,6 +66,7 @@ async def discover_consumers(ctx: StepContext) -> VaultConsumers:
         "identities": list(reading.non_groups),
         "stopped": sorted(stopped.instance.id for stopped in search.users.stopped),
         "gaps": list(search.unread),
+        "gap_causes": store_causes(search.unread),
         "subscriptions": len(search.users.subscriptions),
     }
 
@@ -76,6 +85,15 @@ def list_planned_consumers(ctx: StepContext) -> list[Consumer]:
     """Return the consumers that the run repairs."""
     left_out = LeftOut.of_plan(ctx.requested)
     return [consumer for consumer in list_found_consumers(ctx) if not left_out.has(consumer.id)]
+
+
+async def list_down_on_servers(ctx: StepContext) -> list[str]:
+    """Return a vault's inaccessible databases outside managed instances; none for other runs."""
+    consumers = list_found_consumers(ctx) if "key_vault" in ctx.plan else []
+    sql = [user for user in consumers if kind_of(user.type).has_databases]
+    others = [user for user in sql if user.type != MANAGED_INSTANCE]
+    accesses = await read_vault_consumers(ctx.cloud, ctx.where, others) if others else ()
+    return [name for access in accesses for name in access.inaccessible_names]
 
 
 def recover_command(ctx: StepContext, including: str = "") -> str:
@@ -111,6 +129,10 @@ async def read_chains(
         non_groups=planned["identities"] if planned else (),
         was_deleted=was_deleted(ctx),
     )
+    # The evidence is gone once the first grant is back, but the others are still due.
+    reading = replace(
+        reading, vault=replace(vault_in(reading), has_lost_grants=_has_lost_grants(ctx))
+    )
     failure = _find_failed_read(reading, is_known=bool(resource_id)) if ctx.step else ""
     if failure:
         raise AzureError(failure, hint="Resume when Azure responds again.", transient=True)
@@ -138,6 +160,13 @@ def was_deleted(ctx: StepContext) -> bool:
     """Whether the run has found its vault deleted."""
     repairs = stored_repairs(ctx)
     return repairs is not None and any("undelete" in change for change in repairs["changes"])
+
+
+def _has_lost_grants(ctx: StepContext) -> bool:
+    repairs = stored_repairs(ctx)
+    # The roles that follow an undelete are planned before anything shows whether they are lost.
+    kinds = {"vault_policy"} if was_deleted(ctx) else {"vault_policy", "vault_grant"}
+    return repairs is not None and any(kinds & change.keys() for change in repairs["changes"])
 
 
 async def _read_first(ctx: StepContext) -> AccessReading:
@@ -169,7 +198,11 @@ async def _summarize(ctx: StepContext, whole: AccessReading) -> dict[str, Any]:
     if planned != whole.consumers:
         gaining = list_gaining(whole, causes)
         state["regaining"] = sorted(user.name for user in gaining if left_out.has(user.id))
+    if unproved := list_unproved(diagnosis):
+        state["unproved"] = sorted({user.name for cause in unproved for user in cause.consumers})
     repairs = plan_repairs(reading, diagnosis)
+    if changes_grants(repairs["changes"]) and (others := list_without_grant(reading)):
+        state["without_grant"] = sorted(access.resource.name for access in others)
     return {"repairs": repairs, "state": state, CHANGE_DATES: list_change_dates(reading, causes)}
 
 
@@ -178,7 +211,8 @@ async def observe_state(ctx: StepContext) -> VaultOutlook:
     stored = stored_outputs(ctx, DIAGNOSES_VAULT)
     outputs = stored or await _summarize(ctx, await _read_first(ctx))
     state: VaultOutlook = outputs["state"]
-    return state
+    later: VaultOutlook = ctx.first_outputs(REPAIRS_VAULT).get(LATER_STATE, {})
+    return state | later
 
 
 async def observe_repairs(ctx: StepContext) -> VaultRepairs:
@@ -214,7 +248,7 @@ class DiagnoseVault(ReadAction):
         identities = [[row.principal, row.resource.name] for row in reading.consumers]
         lists = with_excerpts({"tags": tags, IDENTITIES: identities}, ctx.objects.put_object)
         outputs = await _summarize(ctx, reading) | lists
-        outputs["down"] = [row.resource.id for row in reading.consumers if row.inaccessible]
+        outputs["down"] = [row.resource.id for row in reading.consumers if row.is_down]
         if vault.live:
             outputs[OWN_ACCESS] = list_own_access(vault, ctx.where.principal)
 

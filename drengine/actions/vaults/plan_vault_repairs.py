@@ -9,12 +9,14 @@ from drengine.actions.access.approved import find_approval
 from drengine.actions.access.plan_repairs import to_request
 from drengine.actions.shapes.vault_repair import VaultChange, VaultRepairs
 from drengine.common.canonical_json import canonical
+from drengine.common.text import format_names
 from drengine.estate.access.chain import AccessCause, CauseKind, Diagnosis, GrantRole
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.reading import AccessReading, key_name
+from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.role import list_key_names
-from drengine.estate.access.vault_role import is_known_to_wrap
+from drengine.estate.access.vault_reading import KEY_USE
 from drengine.estate.azure_resources import Consumer
+from drengine.estate.consumers.kinds import shows_identity
 
 
 def to_change(reading: AccessReading, cause: AccessCause) -> VaultChange | None:
@@ -27,13 +29,15 @@ def to_change(reading: AccessReading, cause: AccessCause) -> VaultChange | None:
     if not isinstance(repair, GrantRole):
         return cast("VaultChange", to_request(reading, repair)) if repair else None
     if repair.scope == vault.id:
-        return {"vault_policy": repair.principal}
+        policy: VaultChange = {"vault_policy": repair.principal}
+        is_usual = repair.permissions == KEY_USE
+        return policy if is_usual else {**policy, "permissions": list(repair.permissions)}
     return {"vault_grant": [repair.principal, repair.scope]}
 
 
 def plan_repairs(reading: AccessReading, diagnosis: Diagnosis) -> VaultRepairs:
     """Return the fact `vault-repairs` of a first reading."""
-    down = [chain.consumer.name for chain in diagnosis.chains if chain.access.inaccessible]
+    down = [row.resource.name for row in reading.consumers if row.is_down and row.can_be_granted]
     empty: VaultRepairs = {"vault": reading.host, "causes": [], "changes": [], "consumers": down}
     repairs = add_repairs(empty, reading, [*diagnosis.causes, *diagnosis.possible_causes])
     return {**repairs, "changes": [*repairs["changes"], *_list_roles_after_undelete(reading)]}
@@ -68,7 +72,10 @@ def list_gaining(whole: AccessReading, causes: Sequence[AccessCause]) -> list[Co
 
 def _list_consumers_of(reading: AccessReading, causes: Iterable[AccessCause]) -> Iterator[Consumer]:
     for cause in causes:
-        yield from cause.consumers
+        if cause.kind is CauseKind.VAULT_DELETED:  # the others get no role back
+            yield from (row.resource for row in reading.consumers if row.can_be_granted)
+        elif cause.kind is not CauseKind.GROUP_DELETED:
+            yield from cause.consumers
         if isinstance(cause.repair, GrantRole):  # several consumers may share an identity
             principal = cause.repair.principal
             yield from (row.resource for row in reading.consumers if row.principal == principal)
@@ -80,7 +87,8 @@ def _list_roles_after_undelete(reading: AccessReading) -> Iterator[VaultChange]:
         return
     grants = {
         (access.principal, key)
-        for access in filter(is_known_to_wrap, reading.consumers)
+        for access in reading.consumers
+        if access.can_be_granted
         for key in list_key_names(reading, access)
     }
     for principal, key in sorted(grants):
@@ -95,6 +103,51 @@ def find_approved(approved: Iterable[VaultChange], change: VaultChange) -> Vault
     # Azure spells the id of a deleted vault and of a live one in different letter cases.
     is_shown = canonical(change).lower() in (canonical(shown).lower() for shown in approved)
     return change if is_shown else None
+
+
+def changes_grants(changes: Iterable[VaultChange]) -> bool:
+    """Whether some requests restore a policy or a role, or the vault, which has lost its roles."""
+    return any(change.keys() & {"undelete", "vault_policy", "vault_grant"} for change in changes)
+
+
+def list_permissions(change: VaultChange) -> tuple[str, ...]:
+    """Return the key permissions that a request adds to an access policy."""
+    return tuple(change.get("permissions", KEY_USE))
+
+
+def list_unproved(diagnosis: Diagnosis) -> list[AccessCause]:
+    """Return the missing grants that a group may make needless."""
+    return [cause for cause in diagnosis.possible_causes if isinstance(cause.repair, GrantRole)]
+
+
+def list_without_grant(reading: AccessReading) -> list[ConsumerAccess]:
+    """Return the resources that have no grant of their own, and to which no run gives one."""
+
+    def has_grant(access: ConsumerAccess) -> bool:
+        key, principals = key_name(access.key_in_use), access.resource.principals
+        return any(reading.vault and reading.vault.grants(holder, key) for holder in principals)
+
+    others = (row for row in reading.consumers if not (row.can_be_granted or row.unread))
+    # A consumer of a known service that has lost its identity has a cause of its own.
+    others = (row for row in others if row.is_federated or not shows_identity(row.resource))
+    return [access for access in others if not has_grant(access)]
+
+
+def describe_changes(changes: Sequence[VaultChange], reading: AccessReading) -> list[str]:
+    """Return what some requests have restored, as noun phrases."""
+    policies = {change["vault_policy"] for change in changes if "vault_policy" in change}
+    roles = {change["vault_grant"][0] for change in changes if "vault_grant" in change}
+    phrases = ["the vault"] if any("undelete" in change for change in changes) else []
+    keys = {change.get("recover") or key_name(change.get("change", "")) for change in changes}
+    phrases += [f"the key {key}" for key in sorted(keys - {""})]
+    for principals, one, several in (
+        (policies, "access policy", "access policies"),
+        (roles, "role", "roles"),
+    ):
+        names = [row.resource.name for row in reading.consumers if row.principal in principals]
+        if names:
+            phrases.append(f"the {several if names[1:] else one} of {format_names(sorted(names))}")
+    return phrases
 
 
 def identify_grant(change: VaultChange) -> str:
@@ -113,7 +166,7 @@ def is_applied(reading: AccessReading, cause_id: str, change: VaultChange, left:
     if vault is None or vault.live is None:
         return False
     if "vault_policy" in change:
-        return vault.live.policy_allows(change["vault_policy"])
+        return vault.live.policy_allows(change["vault_policy"], list_permissions(change))
     if "vault_grant" in change:
         principal, scope = change["vault_grant"]
         return not vault.live.uses_roles or vault.grants(principal, key_name(scope))

@@ -1,6 +1,6 @@
 """Read the chain from the consumers of Key Vault vaults to their keys. Nothing is changed.
 
-    search = await search_vaults(cloud, where, now_ms)
+    search = await search_vaults(cloud, where, now_ms, name=name)
     diagnosis = diagnose(await with_validations(cloud, search.readings[0]))
 
 No `AzureError` is raised: a read that fails is returned with its reason. No secret is read.
@@ -23,6 +23,7 @@ from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
 from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.azure_ids import group_of
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
 from drengine.estate.access.reading import (
@@ -44,7 +45,7 @@ _AT_ONCE: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class VaultSearch:
-    """A reading for each vault, by name, and the search for their consumers."""
+    """The reading of a vault, and the search for its consumers."""
 
     readings: tuple[AccessReading, ...]
     users: KeyUsers
@@ -56,44 +57,22 @@ class VaultSearch:
 
 
 async def search_vaults(
-    cloud: Cloud,
-    where: CloudIdentity,
-    now_ms: int,
-    *,
-    name: str = "",
-    resource_id: str = "",
-    only_sql: bool = True,
+    cloud: Cloud, where: CloudIdentity, now_ms: int, *, name: str, only_sql: bool = False
 ) -> VaultSearch:
-    """Read the vaults that SQL's protectors and inaccessible databases name, and no others.
-
-    Parameters:
-        name, resource_id: read only this vault, even if nothing uses it.
-        only_sql: False to add the other consumers of these vaults.
-    """
-    # Every vault's host ends with the suffix, so one search for it finds the consumers of them all.
-    label, _, domain = f"{name}.{where.vault_suffix}".lstrip(".").partition(".")
-    users = await find_users(cloud, replace(where, hsm_suffix=domain), label)
+    """Read one vault with its consumers, even if nothing uses it."""
+    del only_sql
+    users = await find_users(cloud, replace(where, hsm_suffix=where.vault_suffix), name)
     resources = [
         describe_instance(user.instance, user.protector.uri, [row.uri for row in user.rows])
         for user in users.instances
     ]
-    resources += [user for user in users.consumers if user.type == SQL_SERVER or not only_sql]
-    consumers = await read_vault_consumers(cloud, where, resources, is_current=True)
-    sql = [access for access in consumers if access.resource.type in SQL_KINDS]
-    uris = [access.key_in_use for access in sql]
-    uris += [database.reason_key for access in sql for database in access.inaccessible]
-    names = {vault_of(uri) for uri in uris if is_on_host(uri, where.vault_suffix)}
-    read = partial(
-        read_vault,
-        cloud,
-        where,
-        consumers=consumers,
-        now_ms=now_ms,
-        resource_id=resource_id,
-        non_groups=users.principals,
+    consumers = await read_vault_consumers(
+        cloud, where, [*resources, *users.consumers], is_current=True
     )
-    readings = await each(read, [name] if name else sorted(names), at_once=_AT_ONCE)
-    return VaultSearch(tuple(readings), users)
+    reading = await read_vault(
+        cloud, where, name, consumers=consumers, now_ms=now_ms, non_groups=users.principals
+    )
+    return VaultSearch((reading,), users)
 
 
 def vault_of(uri: str) -> str:
@@ -129,13 +108,16 @@ async def read_vault(
     vault = replace(await cloud.vaults.trace(name, resource_id), was_deleted=was_deleted)
     reading = AccessReading(store.name, store.host, now_ms, consumers=own, vault=vault)
     if vault.deleted:
-        deleted = replace(vault.deleted, tenant=where.tenant)
+        lacks_group = await _is_group_deleted(cloud, group_of(vault.id))
+        deleted = replace(vault.deleted, tenant=where.tenant, lacks_group=lacks_group)
         return replace(reading, vault=replace(vault, deleted=deleted))
 
-    needed = [uri for access in own for uri in access.needed_keys]
+    needed = [uri for access in own for uri in (*access.needed_keys, *access.spare_keys)]
     keys, vault = await gather(_read_keys(cloud, store, needed, now_ms), _with_roles(cloud, vault))
+    if vault.live is None:
+        keys, vault = _without_resource(keys, vault)
     is_unanswered = any(key.unread and key.unread.barrier is Barrier.NETWORK for key in keys)
-    is_suspect = is_unanswered or any(access.inaccessible for access in own)
+    is_suspect = is_unanswered or any(access.is_down for access in own)
     faults = await read_endpoint_faults(
         cloud, vault.live, was_deleted=was_deleted, is_suspect=is_suspect
     )
@@ -155,6 +137,29 @@ async def read_vault(
         endpoint_faults=faults,
         non_groups=tuple(sorted(identities)),
     )
+
+
+async def _is_group_deleted(cloud: Cloud, group: str) -> bool:
+    try:
+        await cloud.subscription.permissions(group)
+    except AzureError as error:
+        return error.service_code == "ResourceGroupNotFound"
+    return False
+
+
+def _without_resource(
+    keys: Sequence[KeyRead], vault: VaultRead
+) -> tuple[tuple[KeyRead, ...], VaultRead]:
+    """Return what is known of a vault that wasn't found. A 404 may be about it, and not a key."""
+    if any(key.unread and key.unread.is_token_refused for key in keys):
+        why = (
+            f"{vault.why_unknown}, and it refuses this tenant's token, so it seems to be in another"
+        )
+        vault = replace(vault, why_unknown=why, is_in_other_tenant=True)
+    unknown = Unread(Barrier.OTHER, "the vault was not found", store="vault")
+    return tuple(
+        key if key.newest or key.unread else KeyRead(key.uri, unknown) for key in keys
+    ), vault
 
 
 def _as_consumer_of(store: NamedHsm, access: ConsumerAccess) -> ConsumerAccess | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, cast
 
 from drengine.actions.access.approved import stored_outputs
 from drengine.actions.access.batches import (
@@ -34,20 +34,27 @@ from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.rules.undelete import list_exemption_commands
 from drengine.actions.shapes.vault_repair import VaultChange
+from drengine.actions.sql.key_access import advise_people
 from drengine.actions.vaults.await_vault import wait_for_people
 from drengine.actions.vaults.diagnose_vault import (
+    LATER_STATE,
     NEEDS_VAULT,
     OWN_ACCESS,
     observe_repairs,
+    observe_state,
     read_chains,
     recover_command,
     vault_in,
 )
 from drengine.actions.vaults.plan_vault_repairs import (
     add_repairs,
+    changes_grants,
     find_approved,
     identify_grant,
     is_applied,
+    list_permissions,
+    list_unproved,
+    list_without_grant,
     to_change,
 )
 from drengine.actions.vaults.vault_operator import (
@@ -57,13 +64,14 @@ from drengine.actions.vaults.vault_operator import (
     find_obstacle,
     list_own_access,
 )
+from drengine.azure.ports import Keys
 from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import send_each
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
-from drengine.estate.access.chain import AccessCause, Diagnosis
+from drengine.estate.access.chain import AccessCause, CauseKind, Diagnosis
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.occurrence import DueRepair
 from drengine.estate.access.reading import AccessReading, Barrier, key_name
@@ -73,6 +81,7 @@ from drengine.runbook.types.catalogue import Permissions
 from drengine.runbook.types.findings import block, ok
 
 _RULE: Final = "vault-repair"
+_OF_CERTIFICATE: Final = "KeyManagedByKeyVault"
 _ONE_AT_A_TIME: Final = "vault_policy"  # parallel changes of a vault conflict
 
 
@@ -83,6 +92,7 @@ class _RemainingWork:
     Attributes:
         due: the approved requests that can be sent now.
         blocked: for the other approved ones, what someone must do first.
+        unproved: the grants that a group may make needless. They join a request, but cause none.
         settling: SQL's refusals, which may end once a change has taken effect.
     """
 
@@ -90,6 +100,7 @@ class _RemainingWork:
     due: list[tuple[AccessCause, VaultChange]] = field(default_factory=list)
     blocked: list[tuple[AccessCause, str]] = field(default_factory=list)
     unapproved: list[AccessCause] = field(default_factory=list)
+    unproved: list[AccessCause] = field(default_factory=list)
     settling: list[AccessCause] = field(default_factory=list)
 
 
@@ -151,11 +162,12 @@ class RepairVault(Action):
                 if deleted and deleted.deletion_date == request["undelete"]:
                     await _undelete(ctx, deleted)
             elif "vault_policy" in request:
-                await vaults.add_policy(vault_id, request["vault_policy"])
+                permissions = list_permissions(cast("VaultChange", request))
+                await vaults.add_policy(vault_id, request["vault_policy"], permissions)
             elif "vault_grant" in request:
                 await vaults.put_key_role(*reversed(request["vault_grant"]))
             else:
-                await send_key_repair(keys, request)
+                await _repair_key(keys, request)
 
         await send_each(send, ctx.before["causes"].values())
         return {}
@@ -169,10 +181,12 @@ class RepairVault(Action):
         sent = {**sent_requests(ctx), **ctx.before.get("causes", {})}
         work = await _read_work(ctx, reading, sent)
         repairs = await observe_repairs(ctx)
+        outputs = {**ctx.outputs.get(ctx.step, {}), "sent": sent}
         if work.unapproved and not work.due:
             # This changes the gate's fact, which voids its approval before the next request.
-            repairs = add_repairs(repairs, work.reading, work.unapproved)
-        outputs = {**ctx.outputs.get(ctx.step, {}), "sent": sent, "repairs": repairs}
+            repairs = add_repairs(repairs, work.reading, [*work.unapproved, *work.unproved])
+            outputs[LATER_STATE] = await _add_to_state(ctx, work, repairs["changes"])
+        outputs["repairs"] = repairs
         if vault_in(reading).live:  # a deleted vault shows no policies, but gets them back
             outputs.setdefault(OWN_ACCESS, list_own_access(vault_in(reading), ctx.where.principal))
         if left := len([*work.due, *work.blocked, *work.unapproved, *work.settling]):
@@ -197,6 +211,35 @@ async def list_intact_grants(ctx: StepContext) -> set[str]:
         return set()
     reading = await read_chains(ctx, ())
     return {cause for cause in unsent if is_applied(reading, cause, changes[cause], Diagnosis())}
+
+
+async def _add_to_state(
+    ctx: StepContext, work: _RemainingWork, changes: Sequence[VaultChange]
+) -> JsonObject:
+    """Return the members of `vault-state` that a second approval must warn of."""
+    unproved = {user.name for cause in work.unproved for user in cause.consumers}
+    unproved.update((await observe_state(ctx)).get("unproved", ()))
+    others = list_without_grant(work.reading) if changes_grants(changes) else []
+    return {
+        "unproved": sorted(unproved),
+        "without_grant": sorted(access.resource.name for access in others),
+    }
+
+
+async def _repair_key(keys: Keys, request: JsonObject) -> None:
+    """Send a key's repair. The refusal for a certificate's key is no role that needs time."""
+    try:
+        await send_key_repair(keys, request)
+    except AzureError as error:
+        if _OF_CERTIFICATE not in (error.service_code, *error.inner_codes):
+            raise
+        hint = (
+            "The key belongs to a certificate of the same name. Recover, enable or renew that with"
+            " 'az keyvault certificate', and then resume."
+        )
+        raise AzureError(
+            error.message, hint=hint, status=error.status, service_code=_OF_CERTIFICATE
+        ) from error
 
 
 async def _undelete(ctx: StepContext, deleted: DeletedVault) -> None:
@@ -228,6 +271,10 @@ async def _sort_causes(
 ) -> _RemainingWork:
     diagnosis, work = diagnose(reading), _RemainingWork(reading)
     approved = (await observe_repairs(ctx))["changes"]
+    for cause in diagnosis.causes:
+        if cause.kind is CauseKind.GROUP_DELETED:  # nothing can be sent before that
+            work.blocked.append((cause, advise_people(cause)))
+            return work
     for cause in (*diagnosis.causes, *diagnosis.possible_causes):
         change = to_change(reading, cause)
         if cause.kind in SETTLING:
@@ -236,10 +283,12 @@ async def _sort_causes(
             continue  # whoever has taken it away again may mean it
         elif request := find_approved(approved, change):
             if obstacle := await find_obstacle(ctx, reading, cause, request):
-                work.blocked.append((cause, obstacle))
+                work.blocked.append((cause, str(obstacle)))
             else:
                 work.due.append((cause, request))
-        elif cause in diagnosis.causes and not cause.is_past:
+        elif cause in list_unproved(diagnosis):
+            work.unproved.append(cause)
+        elif cause in diagnosis.causes and not (cause.is_past or cause.is_only_of_others):
             work.unapproved.append(cause)
     return work
 
@@ -253,7 +302,7 @@ async def _sort_refusal(ctx: StepContext, work: _RemainingWork, cause: AccessCau
     for key in work.reading.keys:
         if live and key.unread and key.unread.barrier is Barrier.ROLE:
             grant = await advise_on_access(ctx, work.reading, live, key_name(key.uri), "update")
-            work.blocked.append((cause, grant))
+            work.blocked.append((cause, str(grant)))
 
 
 def _list_pending(ctx: StepContext, reading: AccessReading) -> list[str]:

@@ -47,11 +47,9 @@ async def _read_fault(
 ) -> EndpointFault:
     endpoint = Endpoint(endpoint_id, vault.name)
     if status == "pending":
-        listing = command(
-            "az network private-endpoint-connection list --id {} --query {} -o tsv",
-            *(vault.id, f"[?properties.privateEndpoint.id=='{endpoint_id}'].id"),
-        )
-        approve = f'az network private-endpoint-connection approve --id "$({listing})"'
+        # `az network private-endpoint-connection` sends an API version that Azure retires.
+        connection = vault.connections[endpoint_id]
+        approve = command("az keyvault private-endpoint-connection approve --id {}", connection)
         return EndpointFault(endpoint, status, commands=(approve,))
     with suppress(AzureError):  # the remedy then has no command
         endpoint = await read_endpoint(cloud, vault.name, endpoint_id)

@@ -6,14 +6,13 @@ A Contributor could take any access policy unnoticed, so the grant is printed fo
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.vault_repair import VaultChange
 from drengine.actions.vaults.plan_vault_repairs import to_change
-from drengine.common.azure_ids import group_of, is_same_id, part_of_id
-from drengine.common.errors import AzureError
+from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.gather import each
 from drengine.common.shell import command
 from drengine.engine.state.tasks import ManualTask
@@ -27,6 +26,7 @@ from drengine.estate.access.vault_requests import (
     policy_command,
     policy_removal_command,
     role_prefix,
+    role_removal_command,
 )
 from drengine.estate.azure_permissions import find_missing_actions
 from drengine.runbook.types.runbook import task_id
@@ -45,10 +45,21 @@ DATA_ACTIONS: Final = {
 _POLICY: Final = "policy"
 
 
+class Obstacle(NamedTuple):
+    """What a team must do before this account can send a request."""
+
+    team: str
+    advice: str
+
+    def __str__(self) -> str:
+        """Return it as a line of a wait."""
+        return f"{self.team}: {self.advice}"
+
+
 async def find_obstacle(
     ctx: StepContext, reading: AccessReading, cause: AccessCause, change: VaultChange
-) -> str:
-    """Return what someone must do before this account can send a request; empty if nothing."""
+) -> Obstacle | None:
+    """Return what someone must do before this account can send a request; None if nothing."""
     vault = reading.vault or VaultRead()
     for kind, action in MANAGER_ACTIONS.items():
         if kind in change:
@@ -56,7 +67,7 @@ async def find_obstacle(
     # A change of a version that wasn't read could replace operations or dates that it needs.
     unread = reading.find_key(change["change"]).unread if "change" in change else None
     if reading.is_shut_out or vault.live is None or (unread and unread.barrier is not Barrier.ROLE):
-        return f"{cause.team}: {cause.remedy}: {cause.command}"
+        return Obstacle(cause.team, f"{cause.remedy}: {cause.command}")
     key = change.get("recover") or key_name(change["change"])
     needed = "recover" if "recover" in change else "update"
     return await advise_on_access(ctx, reading, vault.live, key, needed)
@@ -67,36 +78,26 @@ async def list_needed_teams(
 ) -> list[str]:
     """Return who must act before this account can send the repairs of some causes."""
 
-    async def find_team(cause: AccessCause) -> str:
+    async def find(cause: AccessCause) -> Obstacle | None:
         change = to_change(reading, cause)
-        obstacle = await find_obstacle(ctx, reading, cause, change) if change else ""
-        return obstacle.partition(":")[0]
+        return await find_obstacle(ctx, reading, cause, change) if change else None
 
-    return sorted(set(filter(None, await each(find_team, causes))))
+    return sorted({obstacle.team for obstacle in await each(find, causes) if obstacle})
 
 
 async def _find_missing_action(
     ctx: StepContext, vault: VaultRead, action: str, cause: AccessCause
-) -> str:
+) -> Obstacle | None:
     scope = group_of(vault.id) if vault.deleted else vault.id
-    try:
-        allowed = await ctx.cloud.subscription.permissions(scope)
-    except AzureError as error:
-        if error.service_code != "ResourceGroupNotFound" or vault.deleted is None:
-            return ""  # the request will show it
-        names = (part_of_id(scope, "resourceGroups"), part_of_id(scope, "subscriptions"))
-        create = command(
-            "az group create -n {} --subscription {} -l {}", *names, vault.deleted.location
-        )
-        return f"{VAULT_ADMINISTRATOR}: create its resource group again: {create}"
-    if not find_missing_actions(allowed, [action]):
-        return ""
-    return f"{cause.team}: this account lacks {action}, so {cause.remedy}: {cause.command}"
+    allowed, _ = await try_read(ctx.cloud.subscription.permissions(scope))
+    if allowed is None or not find_missing_actions(allowed, [action]):
+        return None  # the request will show it
+    return Obstacle(cause.team, f"this account lacks {action}, so {cause.remedy}: {cause.command}")
 
 
 async def advise_on_access(
     ctx: StepContext, reading: AccessReading, vault: VaultResource, key: str, needed: str
-) -> str:
+) -> Obstacle | None:
     """Return the narrowest grant with which this account can read and repair a key; or nothing.
 
     Parameters:
@@ -106,7 +107,7 @@ async def advise_on_access(
     unread = (row.unread for row in reading.keys if key_name(row.uri).lower() == key.lower())
     is_refused = any(reason and reason.barrier is Barrier.ROLE for reason in unread)
     if not is_refused and await _may_use(ctx, vault, key, needed):
-        return ""
+        return None
     if not vault.uses_roles:
         grant = f"{', '.join(permissions)} on the vault's keys"
         line = policy_command(vault, principal, permissions)
@@ -116,7 +117,8 @@ async def advise_on_access(
             role, scope, place = CRYPTO_OFFICER, vault.id, "the vault"
         grant = f"{VAULT_ROLE_NAMES[role]} on {place}"
         line = f"{role_prefix(scope, role)} {command('{}', principal)}"
-    return f"{VAULT_ADMINISTRATOR}: give this account {grant}, until the run has ended: {line}"
+    advice = f"give this account {grant}, until the run has ended: {line}"
+    return Obstacle(VAULT_ADMINISTRATOR, advice)
 
 
 async def _may_use(ctx: StepContext, vault: VaultResource, key: str, needed: str) -> bool:
@@ -149,14 +151,7 @@ def list_removal_tasks(
         row for row in list_own_access(vault, principal) if (row[0].lower(), row[1]) not in known
     ]
     lines = [
-        command(
-            "az role assignment delete --assignee-object-id {} --role {} --scope {}",
-            principal,
-            name,
-            scope,
-        )
-        for scope, name in gained
-        if scope != _POLICY
+        role_removal_command(principal, name, scope) for scope, name in gained if scope != _POLICY
     ]
     permissions = [name for scope, name in gained if scope == _POLICY]
     if vault.live and permissions:

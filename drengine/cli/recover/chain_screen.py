@@ -117,6 +117,9 @@ def _list_causes(
             yield label, _describe_cause(cause, state, azure.changes.get(cause.resource))
             if cause.repairer is not Repairer.RUN and cause.command:
                 yield "", _COMMAND_IN_DETAILS if detail is Detail.CONDENSED else cause.command
+            for text, line in cause.list_alternatives(in_full=detail is Detail.FULL):
+                if detail is not Detail.CONDENSED:
+                    yield from (("", f"{text}:"), ("", line))
         if hidden := len(alike) - len(shown):
             yield "", f"And {hidden} more of this kind; the details list them."
 
@@ -138,6 +141,13 @@ def _describe_cause(cause: AccessCause, state: LinkState, change: ResourceChange
     return ". ".join([*sentences, f"{who} {cause.remedy}."])
 
 
+def _describe_healing(chain: AccessChain) -> tuple[str, str]:
+    use = chain.access.key_use
+    if use is None or use.has_databases:
+        return "Databases", "every link works, so only a revalidation is needed"
+    return "State", f"every link works, but it is still inaccessible; {use.comes_back}"
+
+
 def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterator[LabelRow]:
     """Yield why links are unread, and what else is known of inaccessible databases."""
     names: dict[tuple[str, str], list[str]] = {}
@@ -149,7 +159,7 @@ def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterat
         ]
         remarks += [("? SQL", f"SQL reports the reason {text}") for text in chain.unknown_reasons]
         if chain.lacks_key and not (chain.is_broken or remarks):
-            remarks.append(("Databases", "every link works, so only a revalidation is needed"))
+            remarks.append(_describe_healing(chain))
         if any(map(has_replication_fault, chain.access.unrelated)):
             remarks.append(("Databases", "some are inaccessible because of their replication"))
         if list_lacking_key(chain.access.unrelated):

@@ -9,7 +9,9 @@ from typing import Any, Final, TypeAlias
 
 from drengine.common.text import format_names, shorten, visible
 from drengine.estate.access.reading import ConsumerAccess
+from drengine.estate.access.vault_reading import KEY_USE
 from drengine.estate.azure_resources import Consumer, Database
+from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.hsm.private_endpoints import Endpoint
 
 
@@ -59,6 +61,9 @@ class CauseKind(StrEnum):
     HSM_INACTIVE = "hsm-inactive"
     VAULT_DELETED = "vault-deleted"
     VAULT_SILENT = "vault-silent"
+    VAULT_UNKNOWN = "vault-unknown"
+    GROUP_DELETED = "resource-group-deleted"
+    OTHER_TENANT = "other-tenant"
     NO_ROLE = "no-role"
     ROLE_REFUSED = "role-refused"
     KEY_DELETED = "key-deleted"
@@ -82,6 +87,9 @@ _LINK_OF_KIND: Final = {
     CauseKind.HSM_INACTIVE: Link.HSM,
     CauseKind.VAULT_DELETED: Link.HSM,
     CauseKind.VAULT_SILENT: Link.HSM,
+    CauseKind.VAULT_UNKNOWN: Link.HSM,
+    CauseKind.GROUP_DELETED: Link.HSM,
+    CauseKind.OTHER_TENANT: Link.ROLE,
     CauseKind.NO_ROLE: Link.ROLE,
     CauseKind.ROLE_REFUSED: Link.ROLE,
     CauseKind.KEY_DELETED: Link.KEY,
@@ -93,6 +101,8 @@ _LINK_OF_KIND: Final = {
 }
 
 _REASON_WIDTH: Final = 300
+
+_STOPGAP: Final = "As a stopgap, admit trusted services, which may not include a managed instance"
 
 _TEAMS: Final = {Link.IDENTITY: "resource owner", Link.NETWORK: "network team"}
 
@@ -126,12 +136,14 @@ class GrantRole:
         scope: in a vault, the resource id of a key; or that of the vault, for an access policy.
         is_recorded: whether the inventory shows that it could use the keys of this scope.
         is_known: whether the inventory knows the principal.
+        permissions: those of an access policy.
     """
 
     principal: str
     scope: str
     is_recorded: bool = False
     is_known: bool = False
+    permissions: tuple[str, ...] = KEY_USE
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +173,8 @@ class AccessCause:
             is revalidated, so don't wait for this cause to disappear.
         consumers: those that it keeps from their key.
         store: `HSM` or `vault`.
+        stopgap: a command that admits trusted services, where `command` is the narrower remedy.
+        last_resort: one that opens the store to all networks. Show it only in the details.
     """
 
     kind: CauseKind
@@ -174,6 +188,23 @@ class AccessCause:
     is_past: bool = False
     consumers: tuple[Consumer, ...] = ()
     store: str = "HSM"
+    stopgap: str = ""
+    last_resort: str = ""
+
+    @property
+    def is_only_of_others(self) -> bool:
+        """Whether no known service has it. A run never waits for such a cause."""
+        kinds = [kind_of(consumer.type) for consumer in self.consumers]
+        return bool(kinds) and self.link is not Link.HSM and not any(kind.key_use for kind in kinds)
+
+    def list_alternatives(self, *, in_full: bool = False) -> list[tuple[str, str]]:
+        """Return the wider remedies, each as a sentence without its end, and a command."""
+        alternatives = [(_STOPGAP, self.stopgap)]
+        if in_full:
+            alternatives.append(
+                (f"As a last resort, open the {self.store} to all networks", self.last_resort)
+            )
+        return [(text, line) for text, line in alternatives if line]
 
     @property
     def id(self) -> str:
@@ -207,6 +238,8 @@ class AccessCause:
             "problem": self.text,
             "remedy": self.remedy,
             "command": self.command,
+            "stopgap": self.stopgap,
+            "last_resort": self.last_resort,
             "repaired_by": self.repairer.value,
             "consumers": [consumer.id for consumer in self.consumers],
         }
@@ -284,8 +317,8 @@ class AccessChain:
 
     @property
     def lacks_key(self) -> bool:
-        """Whether a link is broken, or a database is inaccessible for a key of this HSM."""
-        return self.is_broken or bool(self.access.inaccessible)
+        """Whether a link is broken, or Azure reports it or a database as inaccessible."""
+        return self.is_broken or self.access.is_down
 
     @property
     def unknown_reasons(self) -> list[str]:
@@ -300,6 +333,7 @@ class AccessChain:
             "name": self.consumer.name,
             "type": self.consumer.type,
             "inaccessible": [database.name for database in self.access.inaccessible],
+            "is_down": self.access.is_down,
             "unknown_codes": list(self.unknown_codes),
             "unknown_reasons": self.unknown_reasons,
             "links": {

@@ -7,7 +7,8 @@ Rules:
 - a passed key validation outranks the configuration, for that instance and key version;
 - a link that was read outranks a database's reason code, which describes a past attempt;
 - what this machine can't read is unread, and never the consumer's problem;
-- `Online` proves nothing, because a database caches its key.
+- `Online` proves nothing, because a database caches its key;
+- one grant that a vault has lost makes each grant suspect that only a group could replace.
 """
 
 from __future__ import annotations
@@ -31,13 +32,16 @@ from drengine.estate.access.network import judge_network
 from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.access.reasons import link_of_code
 from drengine.estate.access.role import judge_role
-from drengine.estate.access.vault_role import judge_vault_role
+from drengine.estate.access.vault_role import has_lost_grant, judge_vault_role
 from drengine.estate.azure_resources import Consumer
 
 
 def diagnose(reading: AccessReading) -> Diagnosis:
     """Return the chain of each consumer in a reading, and what has broken them."""
     chains = tuple(_judge_chain(reading, access) for access in reading.consumers)
+    vault = reading.vault
+    if vault and not vault.has_lost_grants and any(map(has_lost_grant, chains)):
+        return diagnose(replace(reading, vault=replace(vault, has_lost_grants=True)))
     causes = _collect_causes(reading, chains, LinkState.BROKEN)
     if not chains:
         causes = judge_hsm(reading).causes
@@ -50,7 +54,13 @@ def diagnose(reading: AccessReading) -> Diagnosis:
 def _judge_chain(reading: AccessReading, access: ConsumerAccess) -> AccessChain:
     codes = {database.reason_code for database in access.inaccessible}
     unknown = sorted(code for code in codes if code and link_of_code(code) is None)
-    return AccessChain(access, _judge_links(reading, access), tuple(unknown))
+    chain = AccessChain(access, _judge_links(reading, access), tuple(unknown))
+    for uri in access.spare_keys if chain.is_broken else ():
+        spare = replace(access, resource=replace(access.resource, key_uri=uri))
+        with_spare = AccessChain(spare, _judge_links(reading, spare))
+        if not with_spare.is_broken:
+            return with_spare
+    return chain
 
 
 def _judge_links(reading: AccessReading, access: ConsumerAccess) -> dict[Link, LinkResult]:
@@ -85,7 +95,8 @@ def _collect_causes(
         for chain in (chain for chain in chains if chain.links[link].state is state):
             for cause in chain.links[link].causes:
                 consumers.setdefault(cause.id, {})[chain.consumer.id] = chain.consumer
-                if cause.id not in causes or causes[cause.id].is_past:
+                first = causes.setdefault(cause.id, cause)
+                if first.is_past or (cause.repair and not first.repair):
                     causes[cause.id] = cause
     return tuple(
         _choose_repairer(reading, replace(cause, consumers=tuple(consumers[cause.id].values())))
@@ -96,7 +107,7 @@ def _collect_causes(
 def _choose_repairer(reading: AccessReading, cause: AccessCause) -> AccessCause:
     """Give a repair to the run if it can send it. Resource Manager works outside the firewall."""
     cause = replace(cause, store=reading.noun)
-    if cause.repair is None:
+    if cause.repair is None or (reading.vault and not reading.vault.id):
         return cause
     is_inside = cause.link is Link.KEY or (cause.link is Link.ROLE and not reading.vault)
     if reading.is_shut_out and is_inside:

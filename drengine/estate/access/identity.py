@@ -14,18 +14,11 @@ from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_na
 from drengine.estate.access.reasons import find_report, has_passed
 from drengine.estate.access.role import grant_prefix, list_key_names, may_use
 from drengine.estate.access.vault_requests import list_grant_commands
-from drengine.estate.api_versions import DISKS_API, PRINTED_SQL_IDENTITY_API, STORAGE_API
 from drengine.estate.azure_resources import Consumer, KeyIdentity
 from drengine.estate.consumers.key_users import key_and_version
-from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, SQL_SERVER, STORAGE_ACCOUNT
+from drengine.estate.consumers.kinds import DISK_SET, STORAGE_ACCOUNT, kind_of, shows_identity
 from drengine.estate.hsm.tags import choose_tags
 
-_API_VERSIONS: Final = {
-    MANAGED_INSTANCE: PRINTED_SQL_IDENTITY_API,
-    SQL_SERVER: PRINTED_SQL_IDENTITY_API,
-    DISK_SET: DISKS_API,
-    STORAGE_ACCOUNT: STORAGE_API,
-}
 _IDENTITIES: Final = "providers/Microsoft.ManagedIdentity/userAssignedIdentities"
 
 
@@ -34,7 +27,7 @@ def judge_identity(reading: AccessReading, access: ConsumerAccess) -> LinkResult
     consumer = access.resource
     if access.has_validated():
         return VALIDATED
-    if consumer.type not in _API_VERSIONS:
+    if not shows_identity(consumer):
         return LinkResult.unread("Azure doesn't show which identity it uses")
     identity = consumer.identity or KeyIdentity(access.principal)
     if not identity.resource_id and not identity.principal:
@@ -85,6 +78,12 @@ def _lost_identity_cause(
     """
     consumer, principal = access.resource, access.identity_principal
     name = identity.resource_id.rpartition("/")[2]
+    if not _find_identity_api(consumer):
+        problem = f"the identity {name} was deleted, recreated or detached"
+        remedy = "attach an identity that may use the key, as the service's documentation describes"
+        return AccessCause(
+            CauseKind.IDENTITY_DELETED, consumer.id, problem, remedy, resource=identity.resource_id
+        )
     commands = []
     if principal:
         successor, assignee = identity.resource_id, command("{}", principal)
@@ -159,5 +158,15 @@ def _both_types(consumer: Consumer) -> str:
 
 
 def _patch_command(consumer: Consumer, body: dict[str, Any]) -> str:
-    url = f"{consumer.id}?api-version={_API_VERSIONS[consumer.type]}"
-    return command("az rest --method patch --url {} --body {}", url, json.dumps(body))
+    version = _find_identity_api(consumer)
+    url = f"{consumer.id}?api-version={version}"
+    return (
+        command("az rest --method patch --url {} --body {}", url, json.dumps(body))
+        if version
+        else ""
+    )
+
+
+def _find_identity_api(consumer: Consumer) -> str:
+    use = kind_of(consumer.type).key_use
+    return use.identity_api if use else ""

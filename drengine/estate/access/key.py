@@ -22,13 +22,7 @@ from drengine.estate.access.reasons import KEY_CODES, SqlReport, find_report
 from drengine.estate.access.vault import purged_cause
 from drengine.estate.azure_resources import Consumer, KeyVersion
 from drengine.estate.consumers.key_users import key_and_version
-from drengine.estate.consumers.kinds import (
-    MANAGED_INSTANCE,
-    SCOPE,
-    SQL_SERVER,
-    STORAGE_ACCOUNT,
-    SWITCHED,
-)
+from drengine.estate.consumers.kinds import SQL_SERVER, kind_of
 from drengine.estate.differences import fixes
 
 EXTENSION_DAYS: Final = 100
@@ -65,13 +59,15 @@ def _judge_version(reading: AccessReading, access: ConsumerAccess, uri: str) -> 
         return LinkResult.broken(_missing_cause(reading, key))
 
     causes = list(_list_causes(reading, access.resource, key, key.version))
+    if key.version.is_managed:
+        causes = [_as_certificate_cause(reading, key.version, cause) for cause in causes]
     # A server can stay on an older version for a day after a rotation.
     may_use_older = access.resource.type == SQL_SERVER and not key_and_version(uri)[1]
     if may_use_older and key.has_mixed_versions and not (causes and access.inaccessible):
         why = "Azure doesn't show which key version it uses, and some are unusable"
         return LinkResult.unread(why)
-    is_storage = access.resource.type in (STORAGE_ACCOUNT, SCOPE)
-    if is_storage and [cause.kind for cause in causes] == [CauseKind.KEY_DATES]:
+    survives_expiry = access.key_use and access.key_use.survives_expiry and not access.is_down
+    if survives_expiry and [cause.kind for cause in causes] == [CauseKind.KEY_DATES]:
         return LinkResult.unread(
             "a key outside its dates still unwraps, and may be enough", *causes
         )
@@ -97,9 +93,25 @@ def _list_causes(
     if has_expired or is_early:
         yield _dates_cause(reading, kid, has_expired=has_expired, is_early=is_early)
     # It isn't known what the other kinds do with their key.
-    wraps = consumer.type in (MANAGED_INSTANCE, SCOPE, *SWITCHED)
+    wraps = kind_of(consumer.type).key_use is not None
     if wraps and key.operations is not None and not set(_WRAPPING) <= set(key.operations):
         yield _operations_cause(reading, kid, key.operations)
+
+
+def _as_certificate_cause(
+    reading: AccessReading, version: KeyVersion, cause: AccessCause
+) -> AccessCause:
+    """Return the cause for a certificate's key. Azure refuses to change the key itself."""
+    problem = f"{cause.problem}, and belongs to the certificate {version.name}"
+    remedy, line = "renew the certificate, and switch its consumers to the new key version", ""
+    if cause.kind is CauseKind.KEY_DISABLED:
+        remedy = "enable that version of the certificate"
+        line = command(
+            "az keyvault certificate set-attributes --vault-name {} -n {} --version {}"
+            " --enabled true",
+            *(reading.hsm_name, version.name, version.version),
+        )
+    return replace(cause, problem=problem, remedy=remedy, command=line, repair=None)
 
 
 def _reported_cause(reading: AccessReading, uri: str, report: SqlReport) -> AccessCause:

@@ -10,12 +10,11 @@ from drengine.estate.azure_resources import Consumer, RoleAssignment
 from drengine.estate.consumers.key_state import NO_OWN_ROLE
 from drengine.estate.consumers.key_users import key_and_version, key_of_role
 from drengine.estate.consumers.kinds import (
-    AKS_CLUSTER,
     KEY_CONFIRMED,
     KINDS,
-    MANAGED_INSTANCE,
-    SWITCHED,
     as_consumer,
+    kind_of,
+    shows_identity,
     uses_shared_identity,
 )
 from drengine.estate.hsm.roles import (
@@ -27,6 +26,7 @@ from drengine.estate.hsm.roles import (
 )
 from drengine.estate.inventory import Inventory
 
+FEDERATED: Final = "it uses its key through an application of another tenant"
 _ASSIGNMENT_FIELDS: Final = ("name", "scope", "role", "principal")
 
 
@@ -72,10 +72,11 @@ class KeyRoles:
 
         That is to wrap and unwrap; for an AKS cluster, to encrypt and decrypt is enough, too.
         """
+        encrypts = kind_of(consumer.type).encrypts
         return {
             principal
             for principal, allowed in self.operations.items()
-            if allowed >= WRAPPING or (consumer.type == AKS_CLUSTER and allowed >= ENCRYPTING)
+            if allowed >= WRAPPING or (encrypts and allowed >= ENCRYPTING)
         }
 
 
@@ -143,7 +144,11 @@ def decide_role(
     key_identities = identities
     if is_shared:
         key_identities = set()
-    elif consumer.type in (MANAGED_INSTANCE, *SWITCHED):  # these show which identity uses the key
+    elif consumer.identity and consumer.identity.is_federated:
+        return None, FEDERATED
+    elif consumer.identity and consumer.identity.principal:
+        key_identities = {consumer.identity.principal.lower()}
+    elif shows_identity(consumer):
         key_identities = {principal.lower() for principal in consumer.principals[:1]}
     with_role = roles.find_users(consumer)
     possible_groups = (with_role | roles.unsure) - no_groups - identities

@@ -30,23 +30,12 @@ from drengine.estate.access.vault_reading import VaultResource
 from drengine.estate.access.vault_requests import firewall_command
 from drengine.estate.azure_error_codes import KeyObstacle, look_up_code
 from drengine.estate.azure_resources import Consumer, HsmResource
-from drengine.estate.consumers.kinds import (
-    AKS_CLUSTER,
-    DISK_SET,
-    MANAGED_INSTANCE,
-    NETAPP_ACCOUNT,
-    SCOPE,
-    SQL_SERVER,
-    STORAGE_ACCOUNT,
-)
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, Route, kind_of
 
 KeyStore: TypeAlias = HsmResource | VaultResource
 
 ENDPOINT_OR_FIREWALL: Final = "an endpoint may have been deleted, or the firewall changed"
 """Only an inventory tells one from the other."""
-
-_ONLY_AS_TRUSTED_SERVICE: Final = (DISK_SET, STORAGE_ACCOUNT, SCOPE)
-_THROUGH_ENDPOINT: Final = (MANAGED_INSTANCE, AKS_CLUSTER, NETAPP_ACCOUNT)
 
 
 def judge_network(reading: AccessReading, access: ConsumerAccess) -> LinkResult:
@@ -56,7 +45,7 @@ def judge_network(reading: AccessReading, access: ConsumerAccess) -> LinkResult:
         return VALIDATED
     if hsm is None:
         return LinkResult.unread(f"the {reading.noun}'s network settings were not read")
-    if isinstance(hsm, VaultResource) and hsm.is_in_perimeter:
+    if reading.is_in_perimeter:
         return _judge_perimeter(access, hsm)
     if consumer.type == MANAGED_INSTANCE:
         return _judge_instance(reading, access, hsm)
@@ -68,11 +57,11 @@ def judge_network(reading: AccessReading, access: ConsumerAccess) -> LinkResult:
     before = reading.recorded.firewall
     was_admitted = before is not None and (before.is_public or before.trusts_services)
     changes = _list_firewall_changes(reading, hsm) if was_admitted else []
-    if not changes and consumer.type not in _ONLY_AS_TRUSTED_SERVICE:
+    if not changes and kind_of(consumer.type).route is not Route.TRUSTED_SERVICE:
         changes = [endpoint_cause(fault) for fault in reading.endpoint_faults if not fault.zone]
-    if is_admitted is False or (changes and access.inaccessible):
+    if is_admitted is False or (changes and access.is_down):
         return LinkResult.broken(*changes or [_firewall_cause(reading, hsm)])
-    if access.inaccessible and reading.recorded.firewall is None:
+    if access.is_down and reading.recorded.firewall is None:
         changes = [_firewall_cause(reading, hsm)]
     return LinkResult.unread(
         f"it may need trusted services, which the {reading.noun} doesn't admit", *changes
@@ -81,16 +70,18 @@ def judge_network(reading: AccessReading, access: ConsumerAccess) -> LinkResult:
 
 def passes_firewall(consumer: Consumer, hsm: KeyStore) -> bool | None:
     """Return whether an HSM's settings admit a consumer; None if they don't show that."""
-    firewall = _firewall_of(hsm)
+    firewall, route = _firewall_of(hsm), kind_of(consumer.type).route
     if firewall.is_public or firewall.trusts_services:
         return True
-    if consumer.type in _ONLY_AS_TRUSTED_SERVICE:
+    if route is Route.TRUSTED_SERVICE:
         return False
     if hsm.private_endpoints:
-        return True if consumer.type in _THROUGH_ENDPOINT else None
-    if consumer.type == MANAGED_INSTANCE and firewall.has_public_access and firewall.addresses:
-        return None  # a rule may be for its network's outbound address
-    return False if consumer.type in (MANAGED_INSTANCE, SQL_SERVER) else None
+        return True if route is Route.ENDPOINT else None
+    if consumer.type == MANAGED_INSTANCE:
+        # A rule may be for its subnet, or for its network's outbound address.
+        has_rule = firewall.has_public_access and (firewall.addresses or firewall.has_network_rules)
+        return None if has_rule else False
+    return False if route is Route.EITHER else None
 
 
 def _judge_instance(reading: AccessReading, access: ConsumerAccess, hsm: KeyStore) -> LinkResult:
@@ -119,10 +110,15 @@ def _judge_instance(reading: AccessReading, access: ConsumerAccess, hsm: KeyStor
         causes = changes or [_firewall_cause(reading, hsm)]
         return LinkResult.broken(*(replace(cause, is_past=report.is_past) for cause in causes))
     if report and report.is_proof:
-        remedy = "allow a few minutes after a change of the firewall"
+        remedy = (
+            "allow a few minutes after a change of the firewall; then check for a network security"
+            " perimeter"
+        )
         problem = f"the {reading.noun}'s firewall still refuses the connection"
         return LinkResult.broken(report.as_cause(CauseKind.UNREACHABLE, problem, remedy))
     if access.validation is None:
+        if reading.vault and not changes and passes_firewall(access.resource, hsm) is None:
+            changes = [_firewall_cause(reading, hsm)]  # only a rule can admit it
         return LinkResult.unread("the instance was not asked to validate its key", *changes)
     why = access.validation.why_untested or "it can't connect without an identity"
     return LinkResult.unread(why, *changes)
@@ -145,14 +141,14 @@ def _judge_refusal(
     return LinkResult.unread(why, *changes)
 
 
-def _judge_perimeter(access: ConsumerAccess, vault: VaultResource) -> LinkResult:
+def _judge_perimeter(access: ConsumerAccess, vault: KeyStore) -> LinkResult:
     """Return the link to a vault in a security perimeter, which ignores trusted services."""
     problem = f"{vault.name} is in a network security perimeter, whose rules were not read"
     remedy = "admit the consumer in the perimeter's inbound rules, or through a private endpoint"
     cause = _as_firewall_cause(vault, problem, remedy)
     if report := find_report(access, Link.NETWORK):
         return LinkResult.broken(replace(cause, is_past=report.is_past))
-    return LinkResult.unread(problem, *[cause] if access.inaccessible else [])
+    return LinkResult.unread(problem, *[cause] if access.is_down else [])
 
 
 def _firewall_of(hsm: KeyStore) -> Firewall:
@@ -193,14 +189,18 @@ def _list_firewall_changes(reading: AccessReading, hsm: KeyStore) -> list[Access
 
 
 def _firewall_cause(reading: AccessReading, hsm: KeyStore) -> AccessCause:
-    """Return the cause for a firewall that refuses a consumer, where no change is known."""
+    """Return the cause for a firewall that refuses a consumer, where no change is known.
+
+    Its command is the narrowest one: a private endpoint, unless a consumer can't use any.
+    """
     is_trusting = _firewall_of(hsm).trusts_services
+    routes = {kind_of(access.resource.type).route for access in reading.consumers}
     refused = "the instance's network" if is_trusting else "trusted Azure services"
     problem = f"the firewall of {hsm.name} refuses {refused}"
+    lacks_endpoint = not hsm.private_endpoints and Route.ENDPOINT in routes
     if not hsm.private_endpoints:
         problem += ", and it has no approved private endpoint"
-        kinds = {access.resource.type for access in reading.consumers}
-        if reading.recorded.firewall is None and not kinds.isdisjoint(_THROUGH_ENDPOINT):
+        if reading.recorded.firewall is None and lacks_endpoint:
             problem += f" ({ENDPOINT_OR_FIREWALL})"
     if is_trusting and hsm.private_endpoints:
         remedy = (
@@ -213,20 +213,41 @@ def _firewall_cause(reading: AccessReading, hsm: KeyStore) -> AccessCause:
             " service or, for an instance, through a private endpoint that its network resolves"
         )
         return _as_firewall_cause(hsm, problem, remedy)
-    if is_trusting:
-        options = ["--public-network-access", "Enabled", "--default-action", "Allow"]
-        remedy = (
-            f"create a private endpoint for the instance, or open the {reading.noun} to all"
-            " networks"
-        )
-    else:
-        options = ["--bypass", "AzureServices"]
-        remedy = "open the firewall to all trusted Azure services"
+    trust = "" if is_trusting else _open_command(hsm, admits_all=False)
+    if trust and not lacks_endpoint:
+        return _as_firewall_cause(hsm, problem, "admit trusted Azure services", trust)
+    remedy = "create a private endpoint in a subnet that the instance reaches, with its DNS record"
+    if trust and not routes.isdisjoint((Route.TRUSTED_SERVICE, Route.EITHER)):
+        remedy += ". The other consumers need trusted services"
+    cause = _as_firewall_cause(hsm, problem, remedy, _endpoint_command(hsm))
+    return replace(cause, stopgap=trust, last_resort=_open_command(hsm, admits_all=True))
+
+
+def _endpoint_command(hsm: KeyStore) -> str:
+    """Return the commands for a new endpoint. Nothing records the old one's subnet and zone."""
+    kind = "vault" if isinstance(hsm, VaultResource) else "managedhsm"
+    place = (group_of(hsm.id), f"{hsm.name}-endpoint")
+    create = command(
+        "az network private-endpoint create -g {} -n {} -l SUBNET_REGION --subnet SUBNET_ID"
+        " --private-connection-resource-id {} --group-id {} --connection-name {}",
+        *(*place, hsm.id, kind, hsm.name),
+    )
+    register = command(
+        "az network private-endpoint dns-zone-group create -g {} --endpoint-name {} -n default"
+        " --zone-name {} --private-dns-zone ZONE_ID",
+        *(*place, kind),
+    )
+    return and_then(create, register)
+
+
+def _open_command(hsm: KeyStore, *, admits_all: bool) -> str:
     if isinstance(hsm, VaultResource):
-        line = firewall_command(hsm, admits_all=is_trusting)
-    else:
-        line = _update_command(hsm, options)
-    return _as_firewall_cause(hsm, problem, remedy, line)
+        return firewall_command(hsm, admits_all=admits_all)
+    if admits_all:
+        return _update_command(
+            hsm, ["--public-network-access", "Enabled", "--default-action", "Allow"]
+        )
+    return _update_command(hsm, ["--bypass", "AzureServices"])
 
 
 def _as_firewall_cause(hsm: KeyStore, problem: str, remedy: str, line: str = "") -> AccessCause:

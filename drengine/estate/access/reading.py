@@ -7,10 +7,11 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Final
 
+from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import Fact, JsonObject, as_record
 from drengine.common.errors import AzureError
 from drengine.estate.access.key_roles import BeforeLoss, KeyRoles
-from drengine.estate.access.vault_reading import VaultRead, VaultResource
+from drengine.estate.access.vault_reading import KEY_USE, VaultRead, VaultResource
 from drengine.estate.azure_resources import (
     Consumer,
     Database,
@@ -19,11 +20,15 @@ from drengine.estate.azure_resources import (
     KeyVersion,
     RoleAssignment,
 )
+from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import gap_text, key_and_version
 from drengine.estate.consumers.key_validation import KeyValidation
+from drengine.estate.consumers.kinds import KeyUse, kind_of, shows_identity
 from drengine.estate.hsm.private_endpoints import Endpoint
 from drengine.estate.inventory import HsmEntry, Inventory
 from drengine.estate.request_failures import Failure, why_failed
+
+_UNAUTHORIZED: Final = 401
 
 
 class Barrier(StrEnum):
@@ -37,18 +42,27 @@ class Barrier(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unread:
-    """Why something was not read. `detail` is the error, without times and tracking ids."""
+    """Why something was not read.
+
+    Attributes:
+        detail: the error, without times and tracking ids.
+        is_perimeter: a network security perimeter has refused the request.
+        is_token_refused: the store has refused this tenant's token.
+    """
 
     barrier: Barrier
     detail: str
     is_transient: bool = False
     store: str = "HSM"
+    is_perimeter: bool = False
+    is_token_refused: bool = False
 
     @classmethod
     def of(cls, error: AzureError) -> Unread:
         """Return the reason for a read that has failed."""
         failure = why_failed(error)
-        if failure is Failure.FIREWALL:
+        is_perimeter = "ForbiddenByNsp" in (error.service_code, *error.inner_codes)
+        if failure is Failure.FIREWALL or is_perimeter:
             barrier = Barrier.FIREWALL
         elif failure is Failure.ROLE:
             barrier = Barrier.ROLE
@@ -56,11 +70,19 @@ class Unread:
             barrier = Barrier.NETWORK
         else:
             barrier = Barrier.OTHER
-        return cls(barrier, gap_text(error), error.transient)
+        return cls(
+            barrier,
+            gap_text(error),
+            error.transient,
+            is_perimeter=is_perimeter,
+            is_token_refused=error.status == _UNAUTHORIZED,
+        )
 
     @property
     def text(self) -> str:
         """The reason for a failed read inside the HSM or vault, as a short clause."""
+        if self.is_perimeter:
+            return f"the {self.store}'s network security perimeter refuses this machine"
         text = _BARRIER_TEXTS.get(self.barrier)
         return text.format(self.store) if text else self.detail
 
@@ -107,6 +129,41 @@ class ConsumerAccess:
         return next(iter(self.resource.principals), "")
 
     @property
+    def key_use(self) -> KeyUse | None:
+        """How its service uses a key; None if that isn't known."""
+        return kind_of(self.resource.type).key_use
+
+    @property
+    def is_federated(self) -> bool:
+        """Whether the permission belongs to an application in the key's tenant, and not to it."""
+        return self.resource.identity is not None and self.resource.identity.is_federated
+
+    @property
+    def can_be_granted(self) -> bool:
+        """Whether it is known which identity needs which permissions. No other gets a grant."""
+        return bool(self.principal) and shows_identity(self.resource) and not self.is_federated
+
+    @property
+    def is_down(self) -> bool:
+        """Whether Azure reports it, or one of its databases, as inaccessible."""
+        shows_state = self.key_use is not None and self.key_use.state and not self.unread
+        return bool(self.inaccessible or (shows_state and is_inaccessible(self.resource.state)))
+
+    @property
+    def permissions(self) -> tuple[str, ...]:
+        """What its access policy must have. `list` is missed only by a service that is down."""
+        return self.key_use.permissions if self.key_use and self.is_down else KEY_USE
+
+    @property
+    def spare_keys(self) -> list[str]:
+        """The URIs of the other keys in its store, if any one of its keys is enough."""
+        if self.key_use is None or not self.key_use.has_spare_keys:
+            return []
+        store = self.key_in_use.lower().partition("/keys/")[0]
+        in_store = (uri for uri in self.resource.linked if uri.lower().startswith(f"{store}/keys/"))
+        return [uri for uri in in_store if uri != self.key_in_use]
+
+    @property
     def key_in_use(self) -> str:
         """The URI of its key, with the version that it reports if it follows the newest one."""
         key, version = key_and_version(self.resource.key_uri)
@@ -121,6 +178,15 @@ class ConsumerAccess:
         for uri in (self.key_in_use, *(database.reason_key for database in self.inaccessible)):
             uris.setdefault(key_and_version(uri), uri.rstrip("/"))
         return [uri for (key, _), uri in uris.items() if key]
+
+    @property
+    def inaccessible_names(self) -> list[str]:
+        """The full names of `inaccessible`. Every count of databases that are down has these."""
+        return [self.name_database(database.name) for database in self.inaccessible]
+
+    def name_database(self, name: str) -> str:
+        """Return `INSTANCE/NAME` or `SERVER/NAME` for one of its databases."""
+        return f"{part_of_id(self.resource.id, 'servers') or self.resource.name}/{name}"
 
     def has_validated(self, uri: str = "") -> bool:
         """Whether it has just used its protector; with `uri`, only if that is the protector."""
@@ -191,6 +257,7 @@ class Firewall:
     allows_by_default: bool
     trusts_services: bool
     addresses: tuple[str, ...] = ()
+    has_network_rules: bool = False
 
     @classmethod
     def of(cls, hsm: HsmEntry) -> Firewall:
@@ -201,6 +268,7 @@ class Firewall:
             str(rules.get("defaultAction")).lower() != "deny",
             str(rules.get("bypass")).lower() != "none",
             tuple(str(rule.get("value")) for rule in rules.get("ipRules") or ()),
+            bool(rules.get("virtualNetworkRules")),
         )
 
     @property
@@ -300,6 +368,12 @@ class AccessReading(Fact):
         """Whether the firewall or the network keeps this machine from the HSM or the vault."""
         unread = self.keys[0].unread if self.vault and self.keys else self.roles.unread
         return unread is not None and unread.barrier in (Barrier.FIREWALL, Barrier.NETWORK)
+
+    @property
+    def is_in_perimeter(self) -> bool:
+        """Whether a network security perimeter decides. An enforced one shows only in refusals."""
+        is_set = isinstance(self.store, VaultResource) and self.store.is_in_perimeter
+        return is_set or any(key.unread and key.unread.is_perimeter for key in self.keys)
 
     @cached_property
     def known_identities(self) -> frozenset[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from drengine.common.addresses import is_on_host
 from drengine.common.shell import command
@@ -17,8 +18,10 @@ from drengine.estate.access.chain import (
 from drengine.estate.access.key_roles import decide_role
 from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.reasons import find_report
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SCOPE, SWITCHED, uses_shared_identity
+from drengine.estate.consumers.kinds import is_mention, shows_identity, uses_shared_identity
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER
+
+ONLY_MENTIONS: Final = "it names the key, but may not use it"
 
 
 def judge_role(reading: AccessReading, access: ConsumerAccess, *, is_explained: bool) -> LinkResult:
@@ -53,20 +56,22 @@ def _judge_on_key(
         return LinkResult.ok("its identity has a role on the key")
 
     causes = _list_causes(reading, access, key)
+    had_role = may_use(reading, access, access.principal, key, recorded=True)
+    if has_role is False and is_mention(access.resource) and not had_role:
+        return LinkResult.unread(ONLY_MENTIONS)
     if has_role is False:
         return LinkResult.broken(*causes)
     # SQL also reports a firewall's 403 as a missing permission.
-    if report and not (is_explained and reading.roles.unread):
+    if report and causes and not (is_explained and reading.roles.unread):
         is_past = report.is_past and reading.roles.unread is not None
         return LinkResult.broken(*(replace(cause, is_past=is_past) for cause in causes))
     if reading.roles.unread:
         return LinkResult.unread(why, *causes if report and report.is_proof else ())
 
     # It has no role of its own, and a group may give it one.
-    had_role = may_use(reading, access, access.principal, key, recorded=True)
-    if access.inaccessible and had_role:
+    if access.is_down and had_role and causes:
         return LinkResult.broken(*causes)
-    if had_role or (access.inaccessible and not is_explained):
+    if had_role or (access.is_down and not is_explained):
         return LinkResult.unread(why, *causes)
     return LinkResult.unread(why)
 
@@ -114,8 +119,9 @@ def grant_prefix(hsm: str, scope: str) -> str:
 def _list_causes(reading: AccessReading, access: ConsumerAccess, key: str) -> list[AccessCause]:
     """Return a cause for each scope at which a consumer that lacks its role on `key` needs one."""
     consumer, principal = access.resource, access.principal
-    shows_identity = consumer.type in (MANAGED_INSTANCE, SCOPE, *SWITCHED)
-    is_ambiguous = len(consumer.principals) > 1 and not shows_identity
+    if access.is_federated:
+        return []
+    is_ambiguous = len(consumer.principals) > 1 and not shows_identity(consumer)
     if not principal or is_ambiguous or uses_shared_identity(consumer):
         problem = f"the identity has no role on /keys/{key}"
         remedy = "make the identity that it uses for its key Crypto Service Encryption User"
@@ -135,11 +141,14 @@ def _grant_cause(reading: AccessReading, access: ConsumerAccess, key: str) -> Ac
     remedy = "assign the role"
     if is_recorded and reading.recorded.taken_at:
         remedy += f", as recorded on {reading.recorded.taken_at[:10]}"
+    grant = GrantRole(
+        principal, scope, is_recorded, principal.lower() in reading.recorded.identities
+    )
     return AccessCause(
         CauseKind.NO_ROLE,
         f"{principal}:{scope}",
         f"the identity has no role on {scope}",
         remedy,
         f"{grant_prefix(reading.hsm_name, scope)} {command('{}', principal)}",
-        GrantRole(principal, scope, is_recorded, principal.lower() in reading.recorded.identities),
+        grant if access.can_be_granted else None,
     )

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
-from drengine.common.shell import command
+from drengine.common.azure_ids import group_of, part_of_id
+from drengine.common.shell import and_then, command
 from drengine.estate.access.chain import AccessCause, CauseKind, Link, LinkResult, Repairer
 from drengine.estate.access.reading import AccessReading, Barrier, KeyRead, key_name
 from drengine.estate.access.reasons import has_passed
-from drengine.estate.access.vault_reading import VaultRead
+from drengine.estate.access.vault_reading import DeletedVault, VaultRead
 from drengine.estate.access.vault_requests import copy_key_command, undelete_command
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.consumers.key_validation import NETWORK_CODES
@@ -22,18 +24,10 @@ _WAIT_OUT: Final = (
 def judge_vault(reading: AccessReading, vault: VaultRead) -> LinkResult:
     """Return the state of the vault. One that isn't found is unknown, and never purged."""
     name = reading.hsm_name
-    if deleted := vault.deleted:
-        until = deleted.scheduled_purge_date[:10]
-        cause = AccessCause(
-            CauseKind.VAULT_DELETED,
-            name,
-            f"the vault {name} was deleted, and can be recovered until {until}",
-            "undelete it",
-            undelete_command(deleted),
-            repairer=Repairer.RUN,
-            resource=deleted.id,
-        )
-        return LinkResult.broken(cause)
+    if vault.deleted:
+        return LinkResult.broken(*_list_deletion_causes(name, vault.deleted))
+    if vault.live is None and (cause := _explain_absence(reading, vault)):
+        return LinkResult.unread(vault.why_unknown, cause)
     is_unanswered = bool(reading.keys) and all(map(_is_unanswered, reading.keys))
     if is_unanswered and _is_silent_for_sql(reading):
         problem = f"the vault {name} responds neither to SQL nor to this machine"
@@ -45,6 +39,57 @@ def judge_vault(reading: AccessReading, vault: VaultRead) -> LinkResult:
     if is_unanswered and not _has_answered_sql(reading):
         return LinkResult.unread("it exists, but doesn't respond to this machine")
     return LinkResult.ok("it exists")
+
+
+def _list_deletion_causes(name: str, deleted: DeletedVault) -> list[AccessCause]:
+    until = deleted.scheduled_purge_date[:10]
+    undelete = AccessCause(
+        CauseKind.VAULT_DELETED,
+        name,
+        f"the vault {name} was deleted, and can be recovered until {until}",
+        "undelete it",
+        undelete_command(deleted),
+        repairer=Repairer.RUN,
+        resource=deleted.id,
+    )
+    if not deleted.lacks_group:
+        return [undelete]
+    group = part_of_id(deleted.id, "resourceGroups")
+    create = command(
+        "az group create -n {} --subscription {} -l {}",
+        *(group, part_of_id(deleted.id, "subscriptions"), deleted.location),
+    )
+    problem = f"the resource group {group} of the vault {name} was deleted, too"
+    remedy = "create that group again, because the undelete needs it"
+    return [
+        replace(undelete, command=and_then(create, undelete.command)),
+        AccessCause(
+            CauseKind.GROUP_DELETED, name, problem, remedy, create, resource=group_of(deleted.id)
+        ),
+    ]
+
+
+def _explain_absence(reading: AccessReading, vault: VaultRead) -> AccessCause | None:
+    """Return what to ask the owners of a vault that wasn't found, if a consumer is down."""
+    name, exists = reading.hsm_name, any(key.newest for key in reading.keys)
+    if not any(access.is_down for access in reading.consumers):
+        return None
+    if exists or any(key.unread and key.unread.barrier is Barrier.ROLE for key in reading.keys):
+        problem = f"the vault {name} exists, but this account can't read its settings"
+        remedy = "run this command, or give this account the role Reader on the vault"
+        line = command("drengine recover --vault {}", name)
+    elif vault.is_in_other_tenant:
+        problem = f"the vault {name} seems to be in another tenant"
+        remedy = "check there whether its key, or the consumers' access, was removed"
+        line = ""
+    else:
+        problem = f"the vault {name} may have been deleted, in a subscription that is unreadable"
+        remedy = (
+            "check that now, and undelete it: a SQL database auto-heals only within 30 minutes"
+            " of becoming inaccessible"
+        )
+        line = command("az keyvault recover -n {}", name)
+    return AccessCause(CauseKind.VAULT_UNKNOWN, name, problem, remedy, line)
 
 
 def _is_unanswered(key: KeyRead) -> bool:
@@ -73,7 +118,16 @@ def purged_cause(reading: AccessReading, vault: VaultRead, key: KeyRead) -> Acce
     name, version = key_name(key.uri), key_and_version(key.uri)[1]
     if key.newest is not None:
         problem = f"the key {name} lacks the version {version}: another key has taken its name"
-        remedy = "purge that key if nothing uses it, and then restore a backup of the original"
+        remedy = (
+            "find out what uses that key. Only then purge it, and restore the original's backup"
+        )
+        uris = (uri for access in reading.consumers for uri in access.needed_keys)
+        if any(key_name(uri) == name and reading.find_key(uri).version for uri in uris):
+            problem = f"the key {name} lacks the version {version}"
+            remedy = (
+                "keep that key, because other consumers use it. Restore a backup of the original"
+                " into another vault, and switch to that"
+            )
         return AccessCause(CauseKind.KEY_PURGED, f"{name}/{version}", problem, remedy)
 
     problem = f"the key {name} was purged, which may have been intended"

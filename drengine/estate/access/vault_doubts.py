@@ -12,8 +12,10 @@ from drengine.estate.access.reading import AccessReading, Barrier
 from drengine.estate.access.vault_reading import VaultResource
 from drengine.estate.access.vault_requests import (
     KEY_READING,
+    READER,
     policy_removal_command,
     reading_command,
+    role_removal_command,
 )
 from drengine.estate.access.vault_role import list_grant_causes
 
@@ -26,7 +28,7 @@ def advise_on_doubts(reading: AccessReading, diagnosis: Diagnosis, principal: st
     if any(key.unread and key.unread.barrier is Barrier.ROLE for key in reading.keys):
         grant = reading_command(vault.live, principal)
         yield f"To check the keys, give this account access to read them, and try again: {grant}"
-        yield f"Afterwards, remove that access: {_removal_command(vault.live, principal, grant)}"
+        yield f"Afterwards, remove that access: {_removal_command(vault.live, principal)}"
     for chain in diagnosis.chains:
         if chain.links[Link.ROLE].state is LinkState.UNREAD:
             for cause in list_grant_causes(reading, vault, vault.live, chain.access):
@@ -34,8 +36,8 @@ def advise_on_doubts(reading: AccessReading, diagnosis: Diagnosis, principal: st
                 yield f"{condition}, {cause.remedy}: {cause.command}"
 
 
-def _removal_command(vault: VaultResource, principal: str, grant: str) -> str:
+def _removal_command(vault: VaultResource, principal: str) -> str:
     if vault.uses_roles:
-        return grant.replace(" create ", " delete ", 1)
+        return role_removal_command(principal, READER, vault.id)
     added = [name for name in KEY_READING if not vault.policy_allows(principal, (name,))]
     return policy_removal_command(vault, principal, added)

@@ -26,6 +26,7 @@ VAULT_ROLE_NAMES: Final = {
 }
 """The built-in roles that may read, wrap and unwrap with keys."""
 
+READER: Final = "Key Vault Reader"
 KEY_READING: Final = ("get", "list")
 _NEW_PRINCIPAL: Final = "NEW_OBJECT_ID"
 
@@ -63,7 +64,7 @@ def reading_command(vault: VaultResource, principal: str) -> str:
     if not vault.uses_roles:
         return policy_command(vault, principal, KEY_READING)
     grant = "az role assignment create --role {} --assignee-object-id {} --scope {}"
-    return command(grant, "Key Vault Reader", principal, vault.id)
+    return command(grant, READER, principal, vault.id)
 
 
 def role_prefix(scope: str, role: str = ENCRYPTION_USER) -> str:
@@ -71,6 +72,12 @@ def role_prefix(scope: str, role: str = ENCRYPTION_USER) -> str:
     create = "az role assignment create --role {} --scope {}"
     kind = " --assignee-principal-type ServicePrincipal" if role == ENCRYPTION_USER else ""
     return f"{command(create, role, scope)}{kind} --assignee-object-id"
+
+
+def role_removal_command(principal: str, role: str, scope: str) -> str:
+    """Return the command that removes a role assignment."""
+    delete = "az role assignment delete --role {} --assignee-object-id {} --scope {}"
+    return command(delete, role, principal, scope)
 
 
 def list_grant_commands(

@@ -7,17 +7,20 @@ from drengine.common.shell import command
 from drengine.estate.access.chain import (
     VALIDATED,
     AccessCause,
+    AccessChain,
     CauseKind,
     GrantRole,
     Link,
     LinkResult,
+    LinkState,
 )
+from drengine.estate.access.key_roles import FEDERATED
 from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.reasons import SqlReport, find_report
-from drengine.estate.access.role import list_key_names
-from drengine.estate.access.vault_reading import VaultRead, VaultResource
+from drengine.estate.access.role import ONLY_MENTIONS, list_key_names
+from drengine.estate.access.vault_reading import KEY_USE, VaultRead, VaultResource, name_permissions
 from drengine.estate.access.vault_requests import policy_command, role_prefix
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SCOPE, SWITCHED
+from drengine.estate.consumers.kinds import is_mention
 
 
 def judge_vault_role(
@@ -30,8 +33,18 @@ def judge_vault_role(
 
 
 def is_known_to_wrap(access: ConsumerAccess) -> bool:
-    """Whether Azure shows which identity uses the key, and it needs only get, wrap and unwrap."""
-    return bool(access.principal) and access.resource.type in (MANAGED_INSTANCE, SCOPE, *SWITCHED)
+    """Whether Azure shows which identity uses the key, and which permissions it needs."""
+    return access.can_be_granted
+
+
+def has_lost_grant(chain: AccessChain) -> bool:
+    """Whether a consumer's grant is proved missing: directly, or because nothing else is."""
+    role = chain.links[Link.ROLE]
+    if not any(cause.kind is CauseKind.NO_ROLE for cause in role.causes):
+        return False
+    others = [result for link, result in chain.links.items() if link is not Link.ROLE]
+    is_only_doubt = all(result.state is LinkState.OK for result in others)
+    return role.state is LinkState.BROKEN or (chain.access.is_down and is_only_doubt)
 
 
 def _judge_on_key(
@@ -42,10 +55,15 @@ def _judge_on_key(
         return VALIDATED
     if live is None:
         return LinkResult.unread("the vault's permissions were not read")
+    if access.is_federated:
+        return LinkResult.unread(FEDERATED)
+    if tenant := _find_other_tenant(live, access):
+        return LinkResult.broken(_other_tenant_cause(live, tenant))
     # SQL also reports a firewall's refusal, and an expired key, as a missing permission.
     report = None if is_explained else find_report(access, Link.ROLE, uri)
-    principals = [access.principal] if is_known_to_wrap(access) else access.resource.principals
-    if any(vault.grants(principal, key) for principal in principals):
+    principals = [access.principal] if access.can_be_granted else access.resource.principals
+    permissions = KEY_USE if is_explained else access.permissions
+    if any(vault.grants(principal, key, permissions) for principal in principals):
         if report and report.is_proof:
             return LinkResult.broken(_refused_cause(reading, vault, access, report))
         return LinkResult.ok(f"its identity has {_name_grant(live)} for the key")
@@ -54,10 +72,26 @@ def _judge_on_key(
     doubt = _find_doubt(reading, vault, live, access, key)
     if report or not doubt:
         return LinkResult.broken(*causes)
+    # The undelete restores access policies, but a group's role is lost like any other.
     is_suspect = live.uses_roles and (vault.was_deleted or live.policy_allows(access.principal))
-    if is_suspect or (access.inaccessible and not is_explained):
+    if is_suspect or vault.has_lost_grants or (access.is_down and not is_explained):
         return LinkResult.unread(doubt, *causes)
     return LinkResult.unread(doubt)
+
+
+def _find_other_tenant(vault: VaultResource, access: ConsumerAccess) -> str:
+    """Return the tenant of a consumer's identity, if it is known to differ from the vault's."""
+    tenant = access.resource.identity.tenant if access.resource.identity else ""
+    return tenant if vault.tenant and not is_same_id(tenant, vault.tenant) else ""
+
+
+def _other_tenant_cause(vault: VaultResource, tenant: str) -> AccessCause:
+    problem = f"its identity is in the tenant {tenant}, but the vault trusts only {vault.tenant}"
+    remedy = (
+        "if the subscription was moved, change the vault's tenant ID and grant all access again"
+        " (https://learn.microsoft.com/azure/key-vault/general/move-subscription)"
+    )
+    return AccessCause(CauseKind.OTHER_TENANT, vault.name, problem, remedy, resource=vault.id)
 
 
 def _name_grant(vault: VaultResource) -> str:
@@ -68,19 +102,30 @@ def _find_doubt(
     reading: AccessReading, vault: VaultRead, live: VaultResource, access: ConsumerAccess, key: str
 ) -> str:
     """Return how a consumer without a grant of its own may have access; empty if it can't."""
-    if not is_known_to_wrap(access):
+    if is_mention(access.resource):
+        return ONLY_MENTIONS
+    if not access.can_be_granted:
         return "Azure doesn't show which identity and permissions it needs"
+    has_group = has_possible_group(reading, vault, key)
     if not live.uses_roles:
-        others = live.policies.keys() - reading.known_identities
-        has_group = any(live.policy_allows(principal, ("unwrapKey",)) for principal in others)
         return "it has no access policy of its own, but may be in a group" if has_group else ""
     if vault.roles_unread:
         return f"the role assignments can't be read: {vault.roles_unread}"
     roles = vault.roles_on(key)
     if any(is_same_id(role.principal, access.principal) for role in roles):
         return "its role is a custom one, or has a condition"
-    groups = {role.principal for role in roles if role.may_be_group} - reading.known_identities
-    return "it has no role of its own, but may be in a group" if groups else ""
+    return "it has no role of its own, but may be in a group" if has_group else ""
+
+
+def has_possible_group(reading: AccessReading, vault: VaultRead, key: str) -> bool:
+    """Whether a principal may use a key, and isn't known to be a single identity."""
+    holders = {role.principal for role in vault.roles_on(key) if role.may_be_group}
+    if vault.live and not vault.live.uses_roles:
+        policies = vault.live.policies
+        holders = {
+            holder for holder in policies if vault.live.policy_allows(holder, ("unwrapKey",))
+        }
+    return bool(holders - reading.known_identities)
 
 
 def list_grant_causes(
@@ -88,17 +133,18 @@ def list_grant_causes(
 ) -> list[AccessCause]:
     """Return a cause for the missing policy, or for each key on which a role is missing."""
     principal = access.principal
-    if not is_known_to_wrap(access):
+    if not access.can_be_granted or _find_other_tenant(live, access):
         return []
     if not live.uses_roles:
+        permissions = _list_permissions(reading, principal)
         return [
             AccessCause(
                 CauseKind.NO_ROLE,
                 f"{principal}:policy",
-                "the identity has no access policy with get, wrapKey and unwrapKey",
+                f"the identity has no access policy with {name_permissions(permissions)}",
                 "add that policy, which covers all keys of the vault",
-                policy_command(live, principal),
-                GrantRole(principal, live.id),
+                policy_command(live, principal, permissions),
+                GrantRole(principal, live.id, permissions=permissions),
                 resource=live.id,
             )
         ]
@@ -118,6 +164,12 @@ def list_grant_causes(
         for key in list_key_names(reading, access)
         if not vault.grants(principal, key)
     ]
+
+
+def _list_permissions(reading: AccessReading, principal: str) -> tuple[str, ...]:
+    """Return what a policy needs for all consumers that share an identity."""
+    uses = (access.key_use for access in reading.consumers if access.principal == principal)
+    return tuple(sorted({*KEY_USE, *(name for use in uses if use for name in use.permissions)}))
 
 
 def _refused_cause(

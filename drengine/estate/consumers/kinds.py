@@ -1,6 +1,7 @@
-"""List, for each type of resource, whether it can be switched to another HSM after a loss.
+"""List how each type of resource uses its key, and whether it can be switched after a loss.
 
-If no public source answers that, the entry is "not confirmed".
+Only what a public source says is entered. A switch without one is "not confirmed", and a service
+without `key_use` is neither diagnosed beyond its key, nor given a grant.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from typing import Any, Final, cast
 
 from drengine.common import shell
 from drengine.common.azure_ids import part_of_id
+from drengine.estate.access.vault_reading import KEY_USE
+from drengine.estate.api_versions import DISKS_API, PRINTED_SQL_IDENTITY_API, SQL, STORAGE_API
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.inventory import ConsumerEntry
 
@@ -51,6 +54,61 @@ class Switch(StrEnum):
     NOT_CONFIRMED = "not confirmed"
 
 
+class Route(StrEnum):
+    """How a service passes the firewall of a private key store."""
+
+    TRUSTED_SERVICE = "only as a trusted service"
+    ENDPOINT = "through a private endpoint of its virtual network"
+    EITHER = "as a trusted service; it isn't known whether an endpoint helps"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class KeySlot:
+    """Where a resource names a key. Paths start at `properties`, and may pass through lists.
+
+    Attributes:
+        identity: the path of the identity that uses this key.
+        federation: the path of the application through which it uses another tenant's key.
+    """
+
+    key: str
+    identity: str = ""
+    federation: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class KeyUse:
+    """How a service uses its key. This is all that its diagnosis and its repair need.
+
+    Attributes:
+        permissions: those of an access policy. The role is Crypto Service Encryption User.
+        slots: the main key first. Empty if `azure/` has a reader of its own for the service.
+        api_version: for reading a resource with `slots`.
+        has_default_identity: without an entry at `KeySlot.identity`, it uses its system-assigned
+            identity, or else its only user-assigned one.
+        state: the path of the state that shows a lost key; empty if it has none.
+        has_databases: it is SQL, whose databases show a lost key, and auto-heal for a while.
+        is_revalidated: it has `encryptionProtector/current/revalidate`.
+        comes_back: what its owner does while it stays inaccessible although its key works.
+        survives_expiry: it may keep working with a key that is outside its dates.
+        has_spare_keys: any one of the keys in its slot is enough.
+        identity_api: the version of a PATCH that replaces its identity; empty if none is known.
+    """
+
+    permissions: tuple[str, ...] = KEY_USE
+    slots: tuple[KeySlot, ...] = ()
+    api_version: str = ""
+    has_default_identity: bool = False
+    state: str = ""
+    has_databases: bool = False
+    is_revalidated: bool = False
+    comes_back: str = "revalidate its key in the Azure portal"
+    survives_expiry: bool = False
+    has_spare_keys: bool = False
+    identity_api: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class Kind:
     """What is known about one type of consumer.
@@ -67,6 +125,8 @@ class Kind:
             if the consumer's own `key_settings` are not known.
         was_refused: whether Azure is reported to have refused a switch, although `switch` is not
             confirmed.
+        key_use: None unless it is known which identity uses the key, and with which permissions.
+        encrypts: it encrypts and decrypts with its key, instead of wrapping.
     """
 
     title: str
@@ -78,6 +138,19 @@ class Kind:
     is_regional: bool = False
     key_property: str = ""
     was_refused: bool = False
+    key_use: KeyUse | None = None
+    route: Route = Route.UNKNOWN
+    encrypts: bool = False
+
+    @property
+    def has_databases(self) -> bool:
+        """Whether it is a managed instance, a SQL server, or a SQL database with its own key."""
+        return self.key_use is not None and self.key_use.has_databases
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether its chain can be read, but nothing in Azure shows that it has lost its key."""
+        return self.key_use is not None and not (self.key_use.state or self.has_databases)
 
 
 _DOCS: Final = "https://learn.microsoft.com/azure/"
@@ -99,6 +172,26 @@ SENT_WITH_KEY: Final = frozenset(
 )
 """Properties next to a key's address that say how the key is used, in lower case."""
 
+_WITH_LIST: Final = tuple(sorted((*KEY_USE, "list")))
+_FLEXIBLE_SERVER: Final = (
+    KeySlot(
+        "dataEncryption.primaryKeyURI",
+        "dataEncryption.primaryUserAssignedIdentityId",
+        "dataEncryption.primaryFederatedIdentityClientId",
+    ),
+    KeySlot(
+        "dataEncryption.geoBackupKeyURI",
+        "dataEncryption.geoBackupUserAssignedIdentityId",
+        "dataEncryption.geoBackupFederatedIdentityClientId",
+    ),
+)
+_NAMESPACE: Final = (
+    KeySlot(
+        "encryption.keyVaultProperties",
+        "encryption.keyVaultProperties.identity.userAssignedIdentity",
+    ),
+)
+
 KINDS: Final[dict[str, Kind]] = {
     MANAGED_INSTANCE: Kind(
         "SQL managed instances",
@@ -108,6 +201,8 @@ KINDS: Final[dict[str, Kind]] = {
         _SQL_PAGE,
         "az sql mi key create -g {group} --mi {name} --kid {kid} && az sql mi tde-key set"
         " -g {group} --mi {name} -t AzureKeyVault --kid {kid}",
+        key_use=KeyUse(has_databases=True, identity_api=PRINTED_SQL_IDENTITY_API),
+        route=Route.ENDPOINT,
     ),
     DISK_SET: Kind(
         "disk encryption sets",
@@ -118,6 +213,8 @@ KINDS: Final[dict[str, Kind]] = {
         f"{_DOCS}virtual-machines/disk-encryption",
         "az disk-encryption-set update -g {group} -n {name} --key-url {kid}",
         is_regional=True,
+        key_use=KeyUse(identity_api=DISKS_API),
+        route=Route.TRUSTED_SERVICE,
     ),
     SQL_SERVER: Kind(
         "servers of SQL Database",
@@ -129,6 +226,10 @@ KINDS: Final[dict[str, Kind]] = {
         "az sql server key create -g {group} -s {name} --kid {kid} && az sql server tde-key set"
         " -g {group} -s {name} -t AzureKeyVault --kid {kid}"
         " && az sql server tde-key revalidate -g {group} -s {name}",
+        key_use=KeyUse(
+            has_databases=True, is_revalidated=True, identity_api=PRINTED_SQL_IDENTITY_API
+        ),
+        route=Route.EITHER,
     ),
     STORAGE_ACCOUNT: Kind(
         "storage accounts",
@@ -141,6 +242,8 @@ KINDS: Final[dict[str, Kind]] = {
         " --encryption-key-vault {vault} --encryption-key-name {key}"
         " --encryption-key-version {version}",
         was_refused=True,
+        key_use=KeyUse(survives_expiry=True, identity_api=STORAGE_API),
+        route=Route.TRUSTED_SERVICE,
     ),
     SCOPE: Kind(
         "encryption scopes of storage accounts",
@@ -150,6 +253,8 @@ KINDS: Final[dict[str, Kind]] = {
         _SUPPORT_PAGE,
         "az storage account encryption-scope update -g {group} --account-name {parent} -n {name}"
         " -s Microsoft.KeyVault -u {kid}",
+        key_use=KeyUse(survives_expiry=True),
+        route=Route.TRUSTED_SERVICE,
     ),
     SQL_DATABASE: Kind(
         "SQL databases with a key of their own",
@@ -159,6 +264,15 @@ KINDS: Final[dict[str, Kind]] = {
         _SQL_PAGE,
         "az sql db update -g {group} -s {parent} -n {name} --encryption-protector {kid}"
         " --keys {kid}",  # see _change_database_key
+        key_use=KeyUse(
+            slots=(KeySlot("encryptionProtector", federation="federatedClientId"),),
+            api_version=SQL.newest,
+            has_default_identity=True,
+            state="status",
+            has_databases=True,
+            is_revalidated=True,
+        ),
+        route=Route.EITHER,
     ),
     COSMOS_ACCOUNT: Kind(
         "Cosmos DB accounts",
@@ -168,6 +282,14 @@ KINDS: Final[dict[str, Kind]] = {
         " Microsoft's support",
         f"{_DOCS}cosmos-db/cmk-troubleshooting-guide",
         "az cosmosdb update -g {group} -n {name} --key-uri {versionless}",
+        key_use=KeyUse(
+            slots=(KeySlot("keyVaultKeyUri", "defaultIdentity"),),
+            api_version="2024-11-15",
+            state="customerManagedKeyStatus",
+            comes_back="remove the cause that its customerManagedKeyStatus names, and allow an hour"
+            " for it to heal",
+        ),
+        route=Route.EITHER,
     ),
     POSTGRES_SERVER: Kind(
         "PostgreSQL flexible servers",
@@ -177,6 +299,14 @@ KINDS: Final[dict[str, Kind]] = {
         f"{_DOCS}postgresql/security/security-data-encryption",
         "az postgres flexible-server update -g {group} -n {name} {server_keys}",
         is_regional=True,
+        key_use=KeyUse(
+            _WITH_LIST,
+            _FLEXIBLE_SERVER,
+            api_version="2024-08-01",
+            state="state",
+            comes_back="check its key, its role and the firewall, and allow an hour for it to heal",
+        ),
+        route=Route.EITHER,
     ),
     MYSQL_SERVER: Kind(
         "MySQL flexible servers",
@@ -186,6 +316,16 @@ KINDS: Final[dict[str, Kind]] = {
         f"{_DOCS}mysql/flexible-server/concepts-customer-managed-key",
         "az mysql flexible-server update -g {group} -n {name} {server_keys}",
         is_regional=True,
+        key_use=KeyUse(
+            _WITH_LIST,
+            _FLEXIBLE_SERVER,
+            api_version="2023-12-30",
+            state="state",
+            comes_back="in the Azure portal, open its Data encryption page and select"
+            " Revalidate key",
+            survives_expiry=True,
+        ),
+        route=Route.EITHER,
     ),
     AKS_CLUSTER: Kind(
         "AKS clusters",
@@ -196,6 +336,8 @@ KINDS: Final[dict[str, Kind]] = {
         "az aks update -g {group} -n {name} --enable-azure-keyvault-kms"
         " --azure-keyvault-kms-key-id {kid} --azure-keyvault-kms-key-vault-network-access"
         " {network_access}",
+        route=Route.ENDPOINT,
+        encrypts=True,
     ),
     "microsoft.recoveryservices/vaults": Kind(
         "Recovery Services vaults",
@@ -224,6 +366,12 @@ KINDS: Final[dict[str, Kind]] = {
         f"{_DOCS}event-hubs/configure-customer-managed-key",
         _GENERIC_UPDATE,
         key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
+        key_use=KeyUse(
+            slots=_NAMESPACE,
+            api_version="2024-01-01",
+            has_default_identity=True,
+            has_spare_keys=True,
+        ),
     ),
     "microsoft.servicebus/namespaces": Kind(
         "Service Bus namespaces",
@@ -233,6 +381,13 @@ KINDS: Final[dict[str, Kind]] = {
         _SUPPORT_PAGE,
         _GENERIC_UPDATE,
         key_property="encryption.keyVaultProperties[0].keyVaultUri={vault}",
+        key_use=KeyUse(
+            _WITH_LIST,
+            _NAMESPACE,
+            api_version="2024-01-01",
+            has_default_identity=True,
+            has_spare_keys=True,
+        ),
     ),
     "microsoft.cognitiveservices/accounts": Kind(
         "Azure OpenAI and other AI services",
@@ -300,6 +455,7 @@ KINDS: Final[dict[str, Kind]] = {
         "az netappfiles account change-key-vault -g {group} -n {name} --key-vault-uri {vault}"
         " --key-name {key} --key-vault-resource-id {hsm_id} --key-vault-private-endpoints"
         " '[{{virtual-network-id:VNET_ID,private-endpoint-id:NEW_ENDPOINT_ID}}]'",
+        route=Route.ENDPOINT,
     ),
     "microsoft.operationalinsights/workspaces": Kind(
         "Log Analytics workspaces",
@@ -319,6 +475,17 @@ OTHER: Final = Kind("other resources", "resource", Switch.NOT_CONFIRMED, _NO_SOU
 def kind_of(consumer_type: str) -> Kind:
     """Return what is known about a lower-case resource type; `OTHER` if it isn't in `KINDS`."""
     return KINDS.get(consumer_type, OTHER)
+
+
+def is_mention(consumer: Consumer) -> bool:
+    """Whether a resource's type has no row, so that it may use the key that it names, or not."""
+    return consumer.type not in KINDS
+
+
+def shows_identity(consumer: Consumer) -> bool:
+    """Whether it is known which of a resource's identities uses its key."""
+    use = kind_of(consumer.type).key_use
+    return use is not None and (consumer.identity is not None or not use.slots)
 
 
 def as_consumer(doc: Mapping[str, Any]) -> Consumer:

@@ -86,6 +86,7 @@ def key_count_in(doc: Mapping[str, Any], consumer_names: object = None) -> KeyCo
         count(doc.get("total")),
         without_key=texts(mapping(consumer_names).get(HasKey.NO)),
         unconfirmed=texts(mapping(consumer_names).get(HasKey.UNKNOWN)),
+        store=str(doc.get("store", "HSM")),
     )
 
 

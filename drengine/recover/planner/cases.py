@@ -56,12 +56,12 @@ from drengine.recover.planner.options import (
     SWITCH_CONSUMERS,
     TAKE_OVER,
     TRIAGE,
-    WITHOUT_HEALTH,
     AzureState,
     LostHsm,
     RecoveryOption,
     candidate_option,
     hsms_created_by,
+    is_without_health,
     list_options,
     list_unread_links,
 )
@@ -889,7 +889,7 @@ def _advise_consumer(chain: AccessChain, present: Present) -> str:
     role = chain.links[Link.ROLE]
     if is_down:
         state = KeyState(Cause.INACCESSIBLE, "Azure reports it or its databases as inaccessible")
-    elif role.evidence == NO_OWN_ROLE and consumer.type in WITHOUT_HEALTH:
+    elif role.evidence == NO_OWN_ROLE and is_without_health(consumer):
         state = KeyState(Cause.ROLE_NOT_PROVED, role.evidence)
     else:
         return ""

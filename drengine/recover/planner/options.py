@@ -37,10 +37,9 @@ from drengine.estate.candidate_hsm import Candidate, Stage
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import (
-    DISK_SET,
     MANAGED_INSTANCE,
     SQL_DATABASE,
-    STORAGE_ACCOUNT,
+    kind_of,
 )
 from drengine.estate.consumers.outage import InaccessibleDatabase, Outage
 from drengine.estate.differences.replacement import ReplacementHsm
@@ -83,9 +82,6 @@ KEEPING_HSM = (UNDELETE, TRIAGE)
 
 NOT_ACTIVATED: Final = "NotActivated"
 
-WITHOUT_HEALTH: Final = (DISK_SET, STORAGE_ACCOUNT, SQL_DATABASE)
-"""The kinds whose chain can be read, but that have no databases to show an outage."""
-
 
 @dataclass(frozen=True)
 class AzureState:
@@ -119,7 +115,6 @@ class AzureState:
         changes: the resource of a cause -> its last change in the activity log.
         compromised: `key/version` of the versions that were retired as compromised.
         cut_off: after a search, the name of an HSM that responds -> its consumers without a key.
-        unsettled: the same for its consumers that are `in_doubt`.
         reverted: consumers that its inventory records, and that use a lost predecessor again.
         is_recorded: an inventory shows that the named HSM has existed.
         recorded_at: when its own newest inventory was taken, as UTC text; empty if it has none.
@@ -159,7 +154,6 @@ class AzureState:
     compromised: Sequence[str] = ()
     changes: Mapping[str, ResourceChange] = field(default_factory=dict)
     cut_off: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    unsettled: Mapping[str, Sequence[str]] = field(default_factory=dict)
     reverted: Sequence[Consumer] = ()
     stranded: Sequence[Stranded] = ()
     silent_regions: Sequence[str] = ()
@@ -209,11 +203,7 @@ class AzureState:
         if self.access and self.operator.may_assign(self.access):
             for access in self.access.consumers:
                 unread = self.access.find_key(access.key_in_use).unread
-                if (
-                    unread
-                    and unread.barrier is Barrier.ROLE
-                    and access.resource.type in WITHOUT_HEALTH
-                ):
+                if unread and unread.barrier is Barrier.ROLE and is_without_health(access.resource):
                     names.add(access.resource.name)
         return sorted(names)
 
@@ -234,7 +224,7 @@ class AzureState:
         unknown = [
             f"{chain.consumer.name}: {chain.links[link].evidence}"
             for chain in self.diagnosis.chains
-            if chain.access.unread or chain.consumer.type in WITHOUT_HEALTH
+            if chain.access.unread or is_without_health(chain.consumer)
             for link in list_unread_links(chain)
         ]
         return [*self.unread, *dict.fromkeys(unknown)]
@@ -274,8 +264,13 @@ def list_unread_links(chain: AccessChain) -> list[Link]:
     """Return the links of which it isn't known whether they work."""
     unread = [link for link, result in chain.links.items() if result.state is LinkState.UNREAD]
     if unread == [Link.IDENTITY] and chain.consumer.type == SQL_DATABASE:
-        return []  # it is never read, and the database's status would show its loss
+        return []  # the database's status would show its loss
     return unread
+
+
+def is_without_health(consumer: Consumer) -> bool:
+    """Whether its chain can be read, but it has no databases whose reasons explain an outage."""
+    return kind_of(consumer.type).is_silent or consumer.type == SQL_DATABASE
 
 
 @dataclass(frozen=True, slots=True)

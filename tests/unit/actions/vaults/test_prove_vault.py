@@ -19,4 +19,4 @@ def test_without_a_validation_an_online_instance_counts_if_the_firewall_admits_i
     monkeypatch.setattr(prove_vault, "stored_outputs", lambda *_: {})
     reading = with_access(with_settings(healthy_vault(), network=network), validation=None)
     (chain,) = diagnose(reading).chains
-    assert (prove_vault._describe_doubt(Mock(), reading, chain) is None) == has_key
+    assert prove_vault._is_open(Mock(), reading, chain) != has_key

@@ -155,9 +155,8 @@ async def test_an_operator_who_may_only_read_waits_for_the_missing_permission(br
 
 
 async def test_a_vault_whose_resource_group_was_deleted_waits_for_that_group():
-    vault = FakeVault(approved=deleted_vault())
-    gone = AzureError("gone", status=404, service_code="ResourceGroupNotFound")
-    vault.permissions = AsyncMock(side_effect=gone)
+    deleted = replace(deleted_vault().vault.deleted, lacks_group=True)
+    vault = FakeVault(approved=with_vault(deleted_vault(), deleted=deleted))
     with pytest.raises(Waiting) as wait:
         await REPAIR.probe(vault.given())
     assert "az group create -n rg " in wait.value.hint

@@ -1,0 +1,179 @@
+"""List the manual tasks that a vault's repair leaves. None restores what the run has left out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import reduce
+
+from drengine.actions.access.approved import stored_outputs
+from drengine.actions.action import StepContext
+from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.key_users import gap_task
+from drengine.actions.shapes.vault_repair import VaultChange
+from drengine.actions.vaults.diagnose_vault import (
+    LATER_STATE,
+    OWN_ACCESS,
+    recover_command,
+    stored_repairs,
+    vault_in,
+    was_deleted,
+)
+from drengine.actions.vaults.plan_vault_repairs import (
+    changes_grants,
+    describe_changes,
+    list_permissions,
+    list_without_grant,
+)
+from drengine.actions.vaults.vault_operator import VAULT_ADMINISTRATOR, list_removal_tasks
+from drengine.common.shell import and_then, command
+from drengine.common.text import format_names
+from drengine.engine.state.tasks import DATABASE_OWNER, JobKind, ManualTask
+from drengine.estate.access.chain import AccessChain, LinkState
+from drengine.estate.access.left_out import LeftOut, ask_first_if_excluded
+from drengine.estate.access.network import endpoint_cause
+from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
+from drengine.estate.access.vault_reading import VaultResource
+from drengine.estate.access.vault_requests import (
+    CRYPTO_USER,
+    ENCRYPTION_USER,
+    policy_command,
+    policy_removal_command,
+    role_prefix,
+    role_removal_command,
+)
+from drengine.estate.access.vault_role import has_possible_group
+from drengine.estate.consumers.gaps import load_gaps
+from drengine.estate.consumers.kinds import kind_of, uses_shared_identity
+from drengine.estate.recovery.purpose import DIAGNOSES_VAULT, REPAIRS_VAULT
+from drengine.runbook.types.runbook import task_id
+
+
+def list_sent(ctx: StepContext) -> list[VaultChange]:
+    """Return the requests of the run's repair that have taken effect."""
+    return list(stored_outputs(ctx, REPAIRS_VAULT).get("sent", {}).values())
+
+
+def list_tasks(
+    ctx: StepContext, reading: AccessReading, unconfirmed: Sequence[AccessChain]
+) -> Iterator[ManualTask]:
+    """Yield the tasks, those about single consumers first."""
+    left_out, live = LeftOut.of_plan(ctx.requested), vault_in(reading).live
+    repairs = stored_repairs(ctx)
+    has_changed_grants = repairs is not None and changes_grants(repairs["changes"])
+    others = list_without_grant(reading) if has_changed_grants else []
+    tasks = [_task_to_confirm(ctx, chain) for chain in unconfirmed if chain.access not in others]
+    if live:
+        tasks += [_task_to_grant(live, access) for access in others]
+    for instance in ctx.plan["key_vault"]["stopped"]:
+        text = f"once {short_name(instance)} is started again, check that it has its key"
+        again = recover_command(ctx, including=instance)
+        task = ManualTask(task_id("stopped-instance", instance), DATABASE_OWNER, text, again)
+        tasks.append(replace(task, resource=instance))
+    for task in tasks:
+        # An accepted revocation, too, ends only with the security officer's word.
+        excluded = [task.resource] if left_out.has(task.resource) else []
+        yield ask_first_if_excluded(task, task.resource, excluded)
+    yield from _list_vault_tasks(ctx, reading, left_out)
+    if live:
+        yield from _list_unproved_grants(ctx, reading, live)
+    gaps = load_gaps(ctx.plan["key_vault"])
+    yield from (replace(gap_task(gap), owner=VAULT_ADMINISTRATOR) for gap in gaps)
+
+
+def _task_to_confirm(ctx: StepContext, chain: AccessChain) -> ManualTask:
+    consumer, use = chain.consumer, chain.access.key_use
+    owner, line = VAULT_ADMINISTRATOR, recover_command(ctx, including=consumer.id)
+    text = f"check whether {consumer.name} can use the key; this shows how, and offers a repair"
+    is_intact = all(link.state is LinkState.OK for link in chain.links.values())
+    if use and is_intact:
+        owner, text = (
+            f"owner of {consumer.name}",
+            f"{consumer.name} is still inaccessible: {use.comes_back}",
+        )
+        line = command("az resource show --ids {}", consumer.id)
+    task = ManualTask(task_id("confirm-key", ctx.root, consumer.id), owner, text, line)
+    return replace(task, resource=consumer.id, job=JobKind.KEY_ACCESS)
+
+
+def _task_to_grant(vault: VaultResource, access: ConsumerAccess) -> ManualTask:
+    """Return the grant for a resource of which it isn't known which identity needs what."""
+    resource, key = access.resource, key_name(access.key_in_use)
+    is_clear = len(resource.principals) == 1 and not uses_shared_identity(resource)
+    principal = resource.principals[0] if is_clear and not access.is_federated else "OBJECT_ID"
+    encrypts = kind_of(resource.type).encrypts
+    if vault.uses_roles:
+        prefix = role_prefix(vault.key_scope(key), CRYPTO_USER if encrypts else ENCRYPTION_USER)
+        line = f"{prefix} {command('{}', principal)}"
+    elif encrypts:
+        line = policy_command(vault, principal, ("decrypt", "encrypt", "get"))
+    else:
+        line = policy_command(vault, principal)
+    text = (
+        f"{resource.name} got no grant from this run. Only if it uses the key {key} and has lost"
+        " its access, check which identity and permissions it needs, and have them granted"
+    )
+    task = ManualTask(task_id("other-grant", resource.id), f"owner of {resource.name}", text, line)
+    return replace(task, resource=resource.id)
+
+
+def _list_vault_tasks(
+    ctx: StepContext, reading: AccessReading, left_out: LeftOut
+) -> Iterator[ManualTask]:
+    name, vault, sent = ctx.target_vault.name, vault_in(reading), list_sent(ctx)
+    repaired = stored_outputs(ctx, REPAIRS_VAULT)
+    before = stored_outputs(ctx, DIAGNOSES_VAULT).get(OWN_ACCESS, repaired.get(OWN_ACCESS))
+    if before is not None:
+        yield from list_removal_tasks(vault, ctx.where.principal, before)
+    kept_out = [row.resource.name for row in reading.consumers if left_out.has(row.resource.id)]
+    exception = (
+        f". Give {format_names(kept_out)} no access: the repair left that out" if kept_out else ""
+    )
+    if was_deleted(ctx):
+        lost = "its locks and Event Grid subscriptions"
+        if vault.live is None or vault.live.uses_roles:
+            lost = f"the role assignments of people and other applications, and {lost}"
+        text = (
+            f"restore what the deletion of {name} has removed: {lost}. Check its diagnostics and"
+            f" private endpoints, too{exception}"
+        )
+        yield ManualTask(task_id("after-undelete", ctx.root), VAULT_ADMINISTRATOR, text)
+        for cause in map(endpoint_cause, reading.endpoint_faults):
+            text = f"{cause.problem}. If anything uses it, {cause.remedy}"
+            yield ManualTask(
+                task_id("vault-endpoint", cause.resource), cause.team, text, cause.command
+            )
+    for change in sent:
+        if "exp" in change.get("attributes", {}):
+            key = key_name(change["change"])
+            text = f"rotate {key} in {name}: its new expiration date is about three months away"
+            yield ManualTask(task_id("rotate-key", change["change"]), VAULT_ADMINISTRATOR, text)
+    restored = " and ".join(describe_changes(sent, reading))
+    text = (
+        f"if Terraform or Bicep deploys {name} or its consumers, correct that code before the"
+        f" pipelines resume, so that it keeps {restored or 'what was repaired'}{exception}"
+    )
+    yield ManualTask(task_id("vault-code", ctx.root), VAULT_ADMINISTRATOR, text, job=JobKind.CODE)
+
+
+def _list_unproved_grants(
+    ctx: StepContext, reading: AccessReading, vault: VaultResource
+) -> Iterator[ManualTask]:
+    """Yield a task for each identity whose grant the run has sent without proof of the need."""
+    first = stored_outputs(ctx, DIAGNOSES_VAULT).get("state", {})
+    unproved = (first | stored_outputs(ctx, REPAIRS_VAULT).get(LATER_STATE, {})).get("unproved", ())
+    for access in {access.principal: access for access in reading.consumers}.values():
+        name, principal = access.resource.name, access.principal
+        lines = []
+        for change in list_sent(ctx):
+            if change.get("vault_policy") == principal:
+                lines.append(policy_removal_command(vault, principal, list_permissions(change)))
+            elif change.get("vault_grant", [None])[0] == principal:
+                lines.append(
+                    role_removal_command(principal, ENCRYPTION_USER, change["vault_grant"][1])
+                )
+        has_group = has_possible_group(reading, vault_in(reading), key_name(access.key_in_use))
+        if lines and (name in unproved or (was_deleted(ctx) and vault.uses_roles and has_group)):
+            text = f"only if a group gives {name} the same access, remove this run's grant"
+            line = reduce(and_then, lines)
+            yield ManualTask(task_id("unproved-grant", principal), VAULT_ADMINISTRATOR, text, line)
