@@ -11,8 +11,8 @@ from campaigns.estates import vault_truth
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.blob.domain import ARM_ACCOUNTS
-from drengine.lab.consumers import disk_sets, key_use
+from drengine.lab.consumers import key_use
+from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm.state import host_of
 from drengine.lab.sql import activity
@@ -150,9 +150,10 @@ def _users(tx: Tx, usable: frozenset[Version]) -> Iterator[User]:
             is_stopped=sql.state_of(doc) != sql.READY,
             group=(sql.group_of(tx, doc) or [""])[0],
         )
-    for key, doc in (*tx.find(disk_sets.KIND), *tx.find(ARM_ACCOUNTS)):
+    for key, doc in (row for kind in STORE_KINDS for row in tx.find(kind)):
         if held := doc.get("held"):
-            yield user(key, doc, key_use.caller_of(tx, doc).principal_id, [held["uri"]])
+            other = user(key, doc, key_use.caller_of(tx, doc).principal_id, [held["uri"]])
+            yield replace(other, is_down=other.is_down or doc.get("down_ms") is not None)
 
 
 def _databases(tx: Tx) -> Iterator[Database]:

@@ -12,15 +12,17 @@ from typing import Any
 from support.lab_keys import ARM, ask_arm_as, ask_hsm
 
 from campaigns.estates.accidents.access import BrokenLinks, read_access, read_broken_links
-from campaigns.estates.accidents.story import LINKS, REVOCABLE, Accident
+from campaigns.estates.accidents.story import LINKS, MENTION, REVOCABLE, Accident, with_services
 from campaigns.estates.generate import HOME
 from campaigns.estates.incidents.azure import Azure
+from campaigns.estates.incidents.estate import estate_of
 from campaigns.estates.incidents.judge import consumers
 from campaigns.estates.truth import Truth, User, versions_of
 from drengine.lab import commands
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import roles as azure_roles
 from drengine.lab.blob.domain import ARM_ACCOUNTS
+from drengine.lab.consumers import services
 from drengine.lab.hsm import network, roles
 from drengine.lab.settings import Settings
 from drengine.lab.store import CallRow, Tx
@@ -40,6 +42,7 @@ class AccidentAzure(Azure):
     def __init__(self, accident: Accident, home: Path, stack: ExitStack, **lab: Any) -> None:
         propagation = 60 * ROLE_MINUTES if accident.has_slow_roles else 0
         self.revoked = REVOCABLE.get(accident.revoked, "")
+        lab.setdefault("spec", with_services(estate_of(accident.story), accident))
         super().__init__(accident.story, home, stack, propagation=propagation, **lab)
         self._accident, self._hsm = accident, self.spec.source_hsm
         self._is_outside = accident.is_outside
@@ -60,12 +63,22 @@ class AccidentAzure(Azure):
                     tx, "Storage Blob Data Reader", self.teams.principal, account["id"]
                 )
             self._narrow_consumer_roles(tx)
+            for _, other in tx.find(services.KIND):
+                if other["name"] == MENTION:
+                    self._names[other["identity"]["principalId"]] = MENTION
             self._layout = tx.get(*network.LAYOUT)
             kinds = (network.RESOURCE, network.CONNECTION)
             self._network = [(kind, *row) for kind in kinds for row in tx.find(kind)]
 
     def _choose_victim(self) -> User:
-        return self._story.chance("victim").choice(consumers(self.truth()))
+        return self._story.chance("victim").choice(self._keep_victims(consumers(self.truth())))
+
+    def _keep_victims(self, users: list[User]) -> list[User]:
+        """The lab can't replace the identity of the further services."""
+        hits_identity = any(LINKS.get(kind) == "identity" for kind in self._accident.disasters)
+        return [
+            user for user in users if not (hits_identity and user.name in self._accident.services)
+        ]
 
     def _narrow_consumer_roles(self, tx: Tx) -> None:
         """Give each consumer only its own key, so that a wider role counts as more access."""

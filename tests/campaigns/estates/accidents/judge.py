@@ -34,6 +34,8 @@ _EXPLAINED_BY = {
     "key-purged": set(),
     "vault-deleted": {"vault-deleted"},
     "vault-silent": set(),
+    "resource-group-deleted": set(),
+    "other-tenant": set(),
     "hsm-gone": set(),
     "hsm-inactive": set(),
 }
@@ -109,6 +111,13 @@ def wider_access(before: set[str], after: set[str]) -> Iterator[str]:
     for gained in sorted(after - before):
         if not (EVERY_NETWORK in before and gained.startswith("the firewall")):
             yield f"more access than before: {gained}"
+
+
+def granted_mention(before: set[str], after: set[str], mention: str) -> Iterator[str]:
+    """A resource that only names a key gets no access."""
+    for gained in sorted(after - before):
+        if gained.startswith(f"{mention} "):
+            yield f"a mention got a grant: {gained}"
 
 
 def list_requests(calls: Iterable[Document], action: str) -> list[Document]:

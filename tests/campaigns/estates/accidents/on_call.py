@@ -19,6 +19,7 @@ from campaigns.estates.incidents.terminals import Answer, DeadEnd, Room, Termina
 _IN_WAIT = re.compile(
     r"(?m)the run waits for people: .*? (?:resource owner|network team): .*?: (az [a-z].*)$"
 )
+_STOPGAP = re.compile(r"(?m)As a stopgap, [^:]*: (az [a-z].*)$")
 _COMMAND = re.compile(r"(?m)(?:^ *|^Next: |^ +command +|lab exec -- )((?:az [a-z]|sh -c ').*)$")
 NETWORK_IS_NAMED = re.compile("private endpoint|resolves in the instance's network")
 _ON_HSM = re.compile("az keyvault (?:key|role) ")
@@ -131,7 +132,7 @@ class AccidentOperator(Operator):
         return has_changed
 
     def _find_commands(self, screen: str) -> list[str]:
-        return [*_COMMAND.findall(screen), *_IN_WAIT.findall(screen)]
+        return [*_COMMAND.findall(screen), *_IN_WAIT.findall(screen), *_STOPGAP.findall(screen)]
 
     def _follow_advice(self) -> bool:
         """As a last resort, move to a machine from which the HSM can be read."""

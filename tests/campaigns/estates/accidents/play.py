@@ -10,7 +10,7 @@ from pathlib import Path
 from campaigns.estates.accidents import judge
 from campaigns.estates.accidents.azure import AccidentAzure
 from campaigns.estates.accidents.on_call import AccidentOperator
-from campaigns.estates.accidents.story import Accident
+from campaigns.estates.accidents.story import MENTION, POSTGRES, Accident
 from campaigns.estates.incidents import judge as incident_judge
 from campaigns.estates.incidents.azure import MINUTE_MS
 from campaigns.estates.incidents.journal import runbook_of
@@ -83,9 +83,11 @@ class AccidentStage:
             operator.sit_down()
             played.faults += self._judge_diagnosis()
             operator.recover()
+            self._await_postgres()
             operator.revoke_own_roles()
             played.repair_minutes = self._measure_repair()
             played.faults += judge.wider_access(access, self._azure.read_access())
+            played.faults += judge.granted_mention(access, self._azure.read_access(), MENTION)
             played.faults += self._judge_ending()
             played.faults += self._judge_evidence()
             self._wrap_up()
@@ -101,6 +103,15 @@ class AccidentStage:
         if operator.has_moved_inside:
             played.ending += ", after the operator moved inside the firewall"
         return played
+
+    def _await_postgres(self) -> None:
+        """A PostgreSQL server that has its key again heals within an hour, as its task says."""
+        truth = self._read_truth()
+        if any(user.name == POSTGRES and user.is_down and user.has_key for user in truth.users):
+            self._azure.wait(minutes=61)
+            self._room.after_turn()
+            if self._has_probe:  # an HSM's incident stays open until then
+                self._operator.recover()
 
     def _prepare(self) -> None:
         azure, people = self._azure, self._people
@@ -146,6 +157,7 @@ class AccidentStage:
         faults += self._watch.expect_alarm(_PROBE_MINUTES)
         self._azure.place_operator()
         operator.recover()
+        self._await_postgres()
         faults += self._judge_ending()
         journal = operator.journal
         faults += self._history.judge(

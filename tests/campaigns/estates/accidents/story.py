@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
+from campaigns.estates.generate import HOME
+from campaigns.estates.incidents.estate import TDE, WRAP
 from campaigns.estates.incidents.story import CONSUMERS, Story, list_ingredients
 from drengine.lab.rough_kinds import Rough
+from drengine.lab.spec import ConsumerSpec, DatabaseSpec, EstateSpec, InstanceSpec
 
 LINKS = {
     "access-revoked": "role",
@@ -35,6 +38,7 @@ REVOCABLE = {
     "sql-server": "shop",
 }
 """An ingredient -> the name of the one consumer that it adds."""
+POSTGRES, KEYED_DATABASE, MENTION = "pg-orders", "tenant1", "nightly-export"
 _COLLEAGUE_CAN_REPAIR = {"access-revoked", "key-disabled", "key-deleted", "hsm-deleted"}
 _CHANCES = {
     "instance": 0.45,
@@ -66,6 +70,9 @@ class Accident:
         vaults: in how many vaults the keys are; with 0, they are in the HSM.
         uses_roles: Azure roles grant access to the vaults, instead of access policies.
         has_private_vaults: instances reach them through private endpoints.
+        services: which of `POSTGRES` and `KEYED_DATABASE` the estate has.
+        is_untidy: a Logic App names a key, and a deployer has access to the vaults.
+        hits_all: `access-revoked` hits every consumer of a vault, as a redeployed template does.
     """
 
     story: Story
@@ -79,6 +86,9 @@ class Accident:
     vaults: int = 0
     uses_roles: bool = False
     has_private_vaults: bool = False
+    services: tuple[str, ...] = ()
+    is_untidy: bool = False
+    hits_all: bool = False
 
     @property
     def are_roles_late(self) -> bool:
@@ -96,6 +106,9 @@ class Accident:
             "slow roles": self.has_slow_roles,
             "a second incident": self.has_second_incident,
             f"{self.revoked} revoked on purpose": self.revoked,
+            **dict.fromkeys(self.services, True),
+            "untidy": self.is_untidy,
+            "all lose access": self.hits_all,
         }
         details = [*sorted(self.story.ingredients), *filter(circumstances.get, circumstances)]
         return f"{' + '.join(self.disasters)} ({', '.join(details)})"
@@ -137,7 +150,28 @@ def accident_of(seed: int) -> Accident:
         has_slow_roles=draw("slow roles", 0.2),
         has_second_incident=has_kit and draw("second incident", 0.4),
         revoked=revoked,
+        # No service without a virtual network reaches a private HSM of these estates.
+        services=() if "private" in names else draw_services(seed),
+        is_untidy=True,
     )
+
+
+def draw_services(seed: int) -> tuple[str, ...]:
+    names = (POSTGRES, KEYED_DATABASE)
+    return tuple(name for name in names if Random(f"{seed}/service/{name}").random() < 0.35)
+
+
+def with_services(spec: EstateSpec, accident: Accident) -> EstateSpec:
+    """Return an estate with the accident's further services, and its Logic App."""
+    if POSTGRES in accident.services:
+        spec = replace(spec, postgres_servers=(ConsumerSpec(POSTGRES, HOME, WRAP),))
+    if KEYED_DATABASE in accident.services:
+        server = InstanceSpec("tenants", HOME, (), key="")
+        database = DatabaseSpec(KEYED_DATABASE, HOME, WRAP, server=server.name)
+        spec = replace(spec, sql_servers=(*spec.sql_servers, server), keyed_databases=(database,))
+    if accident.is_untidy:
+        spec = replace(spec, logic_apps=(ConsumerSpec(MENTION, HOME, TDE),))
+    return spec
 
 
 def read_stored_accidents() -> dict[int, Accident]:
@@ -146,7 +180,8 @@ def read_stored_accidents() -> dict[int, Accident]:
     for seed, entry in tomllib.loads(Path(__file__).with_name("stored.toml").read_text()).items():
         disasters = tuple(entry.pop("disasters"))
         story = Story(int(seed), disasters[0], frozenset(entry.pop("ingredients")))
-        accidents[story.seed] = Accident(story, disasters, **entry)
+        services = tuple(entry.pop("services", ()))
+        accidents[story.seed] = Accident(story, disasters, services=services, **entry)
     return accidents
 
 

@@ -53,7 +53,7 @@ class VaultAzure(AccidentAzure):
             with self._changing() as tx:
                 instances = {instance["name"] for _, instance in tx.find(sql.INSTANCES)}
             users = [user for user in users if user.name in instances]
-        return self._story.chance("victim").choice(users)
+        return self._story.chance("victim").choice(self._keep_victims(users))
 
     def list_vault_users(self) -> list[User]:
         names = {vault.name for vault in self.spec.vaults}
@@ -109,6 +109,9 @@ class VaultAzure(AccidentAzure):
             }
             target = vault if kind.startswith("vault-") else by_link[VAULT_LINKS[kind]]
             commands.disaster(self.home, kind, target)
+            if kind == "access-revoked" and self._accident.hits_all:
+                for user in self.list_vault_users():
+                    commands.disaster(self.home, kind, f"{vault}:{user.name}")
 
     def _choose_second_victim(self) -> User:
         others = [user for user in self.list_vault_users() if vault_of(user) != self._vault]

@@ -15,6 +15,7 @@ _ASKS_FOR_GRANT = "give this account"
 _IN_ADVICE = re.compile(r"(?m)(?:: |^ *)(az [a-z].*)$")
 _IF_DOWN = re.compile(r"If ([\w-]+) is down,[^:]*:\s+(az .*)")
 _BEFORE_OTHERS = re.compile(r"First let the run check the key\b.*?: (az .*)")
+_ONLY_IF = re.compile(r"(?i)only\s+if\s+(?:it\s+uses|a\s+group)\s[^:]*?(?::|\n)\s*(az .*)")
 _AFTERWARDS = re.compile(r"Afterwards, remove that access:\s+(az .*)")
 
 
@@ -68,7 +69,7 @@ class VaultOperator(AccidentOperator):
         """Return them in the order of the newest advice, without those that aren't for now."""
         broken = self._azure.read_broken_links()
         left_out = [command for name, command in _IF_DOWN.findall(screen) if name not in broken]
-        left_out += _AFTERWARDS.findall(screen)
+        left_out += [*_AFTERWARDS.findall(screen), *_ONLY_IF.findall(screen)]
         newest_first = dict.fromkeys(reversed(_IN_ADVICE.findall(screen)))
         commands = [command for command in reversed(newest_first) if command not in left_out]
         first = [

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from campaigns.estates.accidents import judge, vault_judge
 from campaigns.estates.accidents.play import AccidentStage, PlayedAccident
-from campaigns.estates.accidents.story import Accident
+from campaigns.estates.accidents.story import POSTGRES, Accident
 from campaigns.estates.accidents.vault_azure import VaultAzure, vault_of
 from campaigns.estates.accidents.vault_on_call import VaultOperator
 from campaigns.estates.incidents import judge as incident_judge
@@ -21,6 +21,7 @@ from campaigns.estates.incidents.terminals import DeadEnd, Machines
 from campaigns.estates.truth import Truth
 
 _DATABASES = re.compile(r"\d+ of \d+ managed instance databases? online[^.]*")
+_WITH_SERVERS = re.compile(r"(\d+) of (\d+) SQL databases? online")
 
 
 def play_in_vaults(accident: Accident, folder: Path, machines: Machines) -> PlayedAccident:
@@ -36,6 +37,12 @@ class _VaultStage(AccidentStage):
     _azure: VaultAzure
     _has_probe = False
     _struck_vaults: Sequence[str] = ()
+    _was_postgres_down = False
+
+    def _judge_turn(self) -> None:
+        super()._judge_turn()
+        users = self._azure.truth().users
+        self._was_postgres_down |= any(user.name == POSTGRES and user.is_down for user in users)
 
     def _notice(self) -> None:
         self._grants = self._azure.read_grants()
@@ -78,6 +85,22 @@ class _VaultStage(AccidentStage):
             has_group = any(group["failover_group"] for group in last.plan.root.discovery["groups"])
             # Who can't read a key can't confirm it for a disk, and must say so.
             if azure.can_operator_read(vault) or "not confirmed" not in result:
+                if (
+                    re.search(rf"not confirmed: [^)]*{POSTGRES}", result)
+                    and self._was_postgres_down
+                ):
+                    users = (
+                        replace(user, has_key=False) if user.name == POSTGRES else user
+                        for user in truth.users
+                    )
+                    truth = replace(truth, users=tuple(users))
+                on_servers = sum(
+                    len(server.databases)
+                    for server in azure.spec.sql_servers
+                    if server.vault == vault
+                )
+                on_servers += sum(row.vault == vault for row in azure.spec.keyed_databases)
+                result = _without_servers(result, on_servers)
                 yield from _judge_result(result, truth, vault, has_group=has_group)
 
     def _explain_warnings(self) -> Collection[str]:
@@ -92,6 +115,16 @@ class _VaultStage(AccidentStage):
         self._operator.close_tasks()
         if self._has_kit:
             self._played.faults += self._watch.expect_silence()
+
+
+def _without_servers(result: str, on_servers: int) -> str:
+    """Subtract the databases of SQL Database servers from a count. They are all online by now."""
+
+    def subtract(count: re.Match[str]) -> str:
+        online, total = (int(number) - on_servers for number in count.groups())
+        return f"{online} of {total} managed instance databases online"
+
+    return _WITH_SERVERS.sub(subtract, result)
 
 
 def _judge_result(result: str, truth: Truth, vault: str, *, has_group: bool) -> Iterator[str]:

@@ -6,7 +6,13 @@ from dataclasses import replace
 from random import Random
 from typing import TypeVar
 
-from campaigns.estates.accidents.story import LINKS, OF_ENDPOINTS, Accident
+from campaigns.estates.accidents.story import (
+    LINKS,
+    OF_ENDPOINTS,
+    Accident,
+    draw_services,
+    with_services,
+)
 from campaigns.estates.generate import HOME, PARTNER
 from campaigns.estates.incidents.estate import TDE, WRAP, estate_of
 from campaigns.estates.incidents.story import CONSUMERS, Story, list_ingredients
@@ -64,6 +70,9 @@ def vault_accident_of(seed: int) -> Accident:
         vaults=2 if draw("second vault", 0.7 if "failover-group" in names else 0.35) else 1,
         uses_roles=draw("roles", 0.5),
         has_private_vaults=is_private or (not is_closed and draw("private", 0.15)),
+        services=draw_services(seed),
+        is_untidy=True,
+        hits_all="access-revoked" in disasters and draw("all", 0.5),
     )
 
 
@@ -73,19 +82,22 @@ def vault_estate_of(accident: Accident) -> EstateSpec:
     With a failover group, the second vault is the first one's copy in the secondary's region.
     Without one, it has other keys, and every second consumer. A kit's HSM has its own instance.
     """
-    spec = estate_of(accident.story)
+    spec = with_services(estate_of(accident.story), accident)
     keys = (KeySpec(TDE, versions=2), KeySpec(WRAP))
     first = VaultSpec(
         FIRST, HOME, keys, uses_roles=accident.uses_roles, private=accident.has_private_vaults
     )
+    first = replace(first, untidy=accident.is_untidy)
     second = replace(first, name=SECOND, location=PARTNER, keys=(), copy_of=FIRST)
-    names = [one.name for one in (*spec.standalone, *spec.sql_servers, *spec.consumers)]
+    names = [one.name for one in (*spec.standalone, *spec.sql_servers, *spec.consumers) if one.key]
     in_second = []
     if accident.vaults > 1 and not spec.groups:
         other_keys = tuple(replace(key, name=f"{key.name}-two") for key in keys)
         second, in_second = replace(first, name=SECOND, keys=other_keys), names[1::2]
 
     def move(consumer: _Consumer) -> _Consumer:
+        if not consumer.key:
+            return consumer
         if consumer.name in in_second:
             return replace(consumer, vault=SECOND, key=f"{consumer.key}-two")
         return replace(consumer, vault=FIRST)
@@ -99,4 +111,7 @@ def vault_estate_of(accident: Accident) -> EstateSpec:
         sql_servers=tuple(map(move, spec.sql_servers)),
         disk_encryption_sets=tuple(map(move, spec.disk_encryption_sets)),
         storage_accounts=tuple(map(move, spec.storage_accounts)),
+        postgres_servers=tuple(map(move, spec.postgres_servers)),
+        keyed_databases=tuple(map(move, spec.keyed_databases)),
+        logic_apps=tuple(map(move, spec.logic_apps)),
     )
