@@ -45,10 +45,12 @@ def vault_repair(facts: JsonObject, ctx: RuleContext) -> Findings:
             f"the grant for {format_names(unproved)} isn't proved to be needed: a group may give"
             " the same access"
         )
-        warnings += (warn(_RULE, text, f"To leave one out, plan with --input {EXCLUDE}=NAME."),)
+        warnings += (
+            warn(_RULE, text, f"To leave one out, plan with --input {EXCLUDE}=NAME.").in_short(),
+        )
     if others := state.get("without_grant"):
         text = f"this run gives no grant to {format_names(others)}, which may need one for the key"
-        warnings += (warn(_RULE, text, "A task has the command for each owner."),)
+        warnings += (warn(_RULE, text, "A task has the command for each owner.").in_short(),)
     return warnings or (ok(_RULE, "the run can send every repair that is known"),)
 
 

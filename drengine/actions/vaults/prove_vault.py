@@ -69,7 +69,10 @@ class ProveVaultConsumers(ReadAction):
         chains, revoked = [], []
         for chain in diagnose(reading).chains:
             accepted = left_out.find_intended(chain.consumer.id)
-            if accepted and chain.lacks_key:
+            is_open = _is_open(ctx, reading, chain)
+            if left_out.has(chain.consumer.id) and not is_open:
+                revoked.append(f"{chain.consumer.name} has its key, although the run left it out")
+            if accepted and is_open:
                 revoked.append(f"{chain.consumer.name}: {accepted[0].text}")
             elif not is_mention(chain.consumer):
                 chains.append(chain)

@@ -30,7 +30,7 @@ from drengine.common.shell import and_then, command
 from drengine.common.text import format_names
 from drengine.engine.state.tasks import DATABASE_OWNER, JobKind, ManualTask
 from drengine.estate.access.chain import AccessChain, LinkState
-from drengine.estate.access.left_out import LeftOut, ask_first_if_excluded
+from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.network import endpoint_cause
 from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.vault_reading import VaultResource
@@ -70,10 +70,7 @@ def list_tasks(
         again = recover_command(ctx, including=instance)
         task = ManualTask(task_id("stopped-instance", instance), DATABASE_OWNER, text, again)
         tasks.append(replace(task, resource=instance))
-    for task in tasks:
-        # An accepted revocation, too, ends only with the security officer's word.
-        excluded = [task.resource] if left_out.has(task.resource) else []
-        yield ask_first_if_excluded(task, task.resource, excluded)
+    yield from (left_out.ask_first(task, task.resource) for task in tasks)
     yield from _list_vault_tasks(ctx, reading, left_out)
     if live:
         yield from _list_unproved_grants(ctx, reading, live)

@@ -27,7 +27,7 @@ LABEL_WIDTH: Final = 9
 _SYMBOLS: Final = {LinkState.OK: "✓", LinkState.BROKEN: "✗", LinkState.UNREAD: "?"}
 _COMMAND_IN_DETAILS: Final = "Type d for the command."
 _NAMES_WIDTH: Final = 26
-_MOST_ALIKE: Final = {Detail.FULL: inf, Detail.BRIEF: 3, Detail.CONDENSED: 1}
+_MOST_ALIKE: Final = {Detail.FULL: inf, Detail.SHORT: 3, Detail.COUNTED: 1}
 """How many causes of one kind a screen lists."""
 
 
@@ -71,7 +71,7 @@ def render_chains(
     """
     diagnosis = azure.diagnosis
     chains = sorted(diagnosis.chains, key=lambda chain: not chain.lacks_key)
-    detail = Detail.CONDENSED if is_condensed else Detail.BRIEF
+    detail = Detail.COUNTED if is_condensed else Detail.SHORT
     if in_full:
         detail = Detail.FULL
     rows = [
@@ -116,9 +116,9 @@ def _list_causes(
         for cause in shown:
             yield label, _describe_cause(cause, state, azure.changes.get(cause.resource))
             if cause.repairer is not Repairer.RUN and cause.command:
-                yield "", _COMMAND_IN_DETAILS if detail is Detail.CONDENSED else cause.command
+                yield "", _COMMAND_IN_DETAILS if detail is Detail.COUNTED else cause.command
             for text, line in cause.list_alternatives(in_full=detail is Detail.FULL):
-                if detail is not Detail.CONDENSED:
+                if detail is not Detail.COUNTED:
                     yield from (("", f"{text}:"), ("", line))
         if hidden := len(alike) - len(shown):
             yield "", f"And {hidden} more of this kind; the details list them."
