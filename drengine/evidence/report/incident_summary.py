@@ -18,6 +18,7 @@ from drengine.evidence.facts.time_parts import divide_time
 from drengine.evidence.facts.times import incident_times
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
 from drengine.evidence.report.people import Participation, people_of
+from drengine.evidence.report.results import replaces_primary
 from drengine.evidence.report.times import (
     KEYS_BACK,
     SERVICE_BACK,
@@ -86,7 +87,8 @@ class IncidentAccount:
             yield "Detected", _as_sentence(self.detection.text)
             if self.undelete:
                 yield "HSM back", _describe_undelete(self.undelete, self.recovery)
-            yield KEYS_BACK, _as_sentence(back.get(KEYS_BACK, "not confirmed"))
+            if not replaces_primary(self.recovery):
+                yield KEYS_BACK, _as_sentence(back.get(KEYS_BACK, "not confirmed"))
             if auto_heal := describe_auto_heal(self.recovery, times):
                 yield "Auto-heal window", auto_heal
             if without_primary := describe_time_without_primary(self.recovery):

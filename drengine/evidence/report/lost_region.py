@@ -26,7 +26,8 @@ def describe_lost_region(
         return
     serving = [f"{row.cells[0]} ({row.cells[1]})" for row in rows if row.health is Health.GOOD]
     if serving:
-        yield "Serving", f"{abbreviate(serving)}, with keys from {recovery.inputs['target_hsm']}."
+        hsm = recovery.inputs.get("target_hsm")
+        yield "Serving", abbreviate(serving) + (f", with keys from {hsm}." if hsm else ".")
     risk = " Until then, there is no second copy." if replaced else ""
     region = recovery.lost_region
     yield "Waiting", f"For {region} or a replacement: {', and '.join(waiting)}.{risk}"

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from drengine.common.json_values import objects, texts
 from drengine.common.text import format_count
 from drengine.common.traits import Trait
 from drengine.engine.state.run import StepStatus as S
@@ -39,9 +40,11 @@ from drengine.evidence.protection_text import (
 )
 from drengine.evidence.report.results import (
     forced_failovers,
+    gate_facts_of,
     inaccessible_databases,
     left_out,
     recovers,
+    replaces_primary,
     verification_message,
     work_of,
 )
@@ -301,6 +304,8 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
 
 def list_replaced_instances(facts: EvidenceFacts) -> list[str]:
     """Return the lower-case names of the lost instances whose databases all serve elsewhere."""
+    if replaces_primary(facts) and facts.verdict in _RECOVERED:
+        return list(_list_replaced_primaries(facts))
     if facts.users is None or facts.users.without_primary or facts.verdict not in _RECOVERED:
         return []
     proved = {database.instance.lower() for database in facts.databases}
@@ -311,6 +316,17 @@ def list_replaced_instances(facts: EvidenceFacts) -> list[str]:
     serving = proved - {name.lower() for name in troubled}
     partners = facts.users.serving_partners
     return [instance for instance, partner in partners.items() if partner.lower() in serving]
+
+
+def _list_replaced_primaries(facts: EvidenceFacts) -> Iterator[str]:
+    """Yield the old primaries whose groups' databases were all proved online on the new ones."""
+    online = {(row.instance, row.name) for row in facts.databases if is_online(row.status)}
+    approved = objects(gate_facts_of(facts).get("failovers"))
+    databases = {group.get("group"): texts(group.get("databases")) for group in approved}
+    for failover in facts.failovers:
+        expected = {(failover.to_instance, name) for name in databases.get(failover.group, ())}
+        if failover.ended_ms is not None and expected <= online:
+            yield failover.from_instance.lower()
 
 
 def count_present_databases(
@@ -579,7 +595,8 @@ def lines_at_end(facts: EvidenceFacts, role: str = ComparisonRole.BEGINS) -> tup
     if unknown[MOST_NAMES:]:
         others.append(f"Also not checked: {', '.join(unknown[MOST_NAMES:])}.")
     lines = list(dict.fromkeys((*headline(facts), *others, *_remedy_lines(facts), *details(facts))))
-    if facts.users is None and facts.databases:  # for example, with a plan of an old version
+    # For example, with a plan of an old version.
+    if facts.users is None and facts.databases and not replaces_primary(facts):
         lines.append("This run didn't search all subscriptions for other consumers.")
     return tuple(lines)
 

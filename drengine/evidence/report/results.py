@@ -9,7 +9,7 @@ from typing import Final
 from drengine.common.json_values import mapping, objects, text
 from drengine.engine.state.notes import NoteFacts, done_text
 from drengine.estate.consumers.database_status import is_inaccessible
-from drengine.estate.recovery.purpose import FAILS_OVER_GROUP
+from drengine.estate.recovery.purpose import FAILS_OVER_GROUP, PROVES_PRIMARY
 from drengine.estate.recovery.read_tasks import find_task, most_urgent_first
 from drengine.evidence.facts.proofs import CONSUMERS
 from drengine.evidence.facts.types import EvidenceFacts, FindingFacts, StepFacts
@@ -34,6 +34,11 @@ class StepResult:
 def recovers(facts: EvidenceFacts) -> bool:
     """Whether the run's runbook has something to recover, whether or not the run succeeded."""
     return all(criterion.detail != NOTHING_RECOVERED for criterion in facts.criteria)
+
+
+def replaces_primary(facts: EvidenceFacts) -> bool:
+    """Whether the run only fails over groups whose primary is lost. No key store is involved."""
+    return any(step.action == PROVES_PRIMARY for step in facts.steps)
 
 
 def subject_of(facts: EvidenceFacts) -> str:

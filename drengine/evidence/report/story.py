@@ -13,7 +13,7 @@ from drengine.evidence.facts.accepted_risks import list_causes
 from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.types import EvidenceFacts, FailoverFacts
 from drengine.evidence.report.incident_summary import IncidentAccount
-from drengine.evidence.report.results import gate_facts_of, recovers, subject_of
+from drengine.evidence.report.results import gate_facts_of, recovers, replaces_primary, subject_of
 from drengine.evidence.report.summary import (
     describe_ending,
     describe_recovery,
@@ -39,9 +39,9 @@ def tell_story(account: IncidentAccount) -> list[str]:
         return [loss, _describe_run(facts), *failovers, *describe_ending(facts)]
     if not failovers:
         return [loss, _describe_remedy(facts), describe_service(facts)]
-    has_rebuilt = any(step.action == "hsm.restore" and step.sends for step in facts.steps)
-    rebuild = [_describe_remedy(facts)] if has_rebuilt else []
-    return [loss, *rebuild, *failovers]
+    if replaces_primary(facts):
+        return [loss, *failovers, describe_service(facts)]
+    return [loss, _describe_remedy(facts), *failovers]
 
 
 def _tell_planned_work(facts: EvidenceFacts) -> list[str]:
@@ -80,9 +80,10 @@ def _describe_loss(account: IncidentAccount) -> str:
     facts, loss, times = account.recovery, account.loss, account.times
     when = f"{'on' if times.is_start_known else 'no later than'} {minute(times.start_ms)}"
     if facts.lost_region:
-        return f"The Azure region {facts.lost_region} was lost {when}, according to the operator."
-    if forced := [failover.from_instance for failover in facts.failovers if failover.is_forced]:
-        return f"{join_names(forced)} stopped responding {when}, according to the operator."
+        lost = times.written_off
+        place = f", with {join_names(lost)}," if lost else ""
+        region = f"The Azure region {facts.lost_region}{place}"
+        return f"{region} was lost {when}, according to the operator."
     store = _name_store(facts, loss)
     if loss.deleted_ms is not None:
         by = f" by {loss.deleted_by}" if loss.deleted_by else ""
@@ -103,6 +104,8 @@ def _name_store(facts: EvidenceFacts, loss: FoundLoss) -> str:
 def _describe_remedy(facts: EvidenceFacts) -> str:
     """Return how the keys came back. The cause of a repair has its own place in the record."""
     began = f"{person(facts.initiator)} started the recovery on {minute(facts.created.at_ms)}"
+    if replaces_primary(facts):
+        return f"{describe_recovery(facts)}."
     if not find_diagnosis(facts):
         recovery = describe_recovery(facts, is_source_named=not facts.lost_region)
         return f"{recovery}, after {began}."

@@ -34,7 +34,14 @@ from drengine.evidence.facts.times import LAST_CHECK, LAST_CONSUMER, LAST_FAILOV
 from drengine.evidence.facts.types import ClockFacts, DeviationFacts, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
 from drengine.evidence.protection_text import ComparisonRole, protection_sentence
-from drengine.evidence.report.outcome import details, headline, outcome_lines
+from drengine.evidence.report.outcome import (
+    IncidentLosses,
+    details,
+    headline,
+    loss_lines,
+    losses_of,
+    outcome_lines,
+)
 from drengine.evidence.report.results import (
     consumers_of,
     forced_failovers,
@@ -42,6 +49,7 @@ from drengine.evidence.report.results import (
     last_statuses,
     left_out,
     recovers,
+    replaces_primary,
     results_of,
     subject_of,
     verification_message,
@@ -192,6 +200,8 @@ def describe_result(facts: EvidenceFacts) -> Iterator[str]:
         return
     yield from outcome_lines(facts)
     yield describe_downtime(facts)
+    unlisted = [loss for loss in losses_of(facts) if not (loss.kind or loss.remedy)]
+    yield from loss_lines(IncidentLosses(unlisted, []), facts)  # `outcome_lines` has the others
     if facts.verdict in _FINISHED and _has_step(facts, "standby.mark"):
         yield from _non_recovery_sentences(facts)
     yield purged_of(facts)
@@ -324,6 +334,8 @@ def describe_recovery(facts: EvidenceFacts, *, is_source_named: bool = False) ->
     target = text(facts.inputs.get("target_hsm")) or "a new HSM"
     content = _content_clause(facts)
     old_hsm = text(facts.inputs.get("source_hsm")) or "another HSM"
+    if replaces_primary(facts):
+        return _describe_new_primaries(facts)
     if _has_step(facts, "hsm.recover_deleted"):
         return f"The Managed HSM {target} is back{content}"
     if _has_done(facts, "living.restore"):
@@ -356,6 +368,14 @@ def describe_recovery(facts: EvidenceFacts, *, is_source_named: bool = False) ->
     where = f" in {facts.inputs['location']}" if facts.inputs.get("location") else ""
     subject = f"The Managed HSM {source}" if source else "It"
     return f"{subject} was rebuilt as {target}{where}{content}"
+
+
+def _describe_new_primaries(facts: EvidenceFacts) -> str:
+    moved = [failover for failover in facts.failovers if failover.ended_ms is not None]
+    if not moved:
+        return "The old primaries responded again, so no group was failed over"
+    primaries = [f"{failover.to_instance} (of {failover.group})" for failover in moved]
+    return f"The failover made {join_names(primaries)} primary"
 
 
 def _uses_existing_hsm(facts: EvidenceFacts) -> bool:

@@ -19,7 +19,7 @@ from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.outside_text import describe_outside_work
 from drengine.evidence.report.charts import heal_window
 from drengine.evidence.report.outcome import missed_auto_heal
-from drengine.evidence.report.results import inaccessible_databases, left_out
+from drengine.evidence.report.results import inaccessible_databases, left_out, replaces_primary
 from drengine.evidence.text import duration, duration_at_most, join_names, utc
 
 KEYS_BACK: Final = "Keys back"
@@ -163,6 +163,8 @@ def describe_downtime(recovery: EvidenceFacts) -> str:
         return _describe_server_downtime(recovery)
     without_primary = describe_time_without_primary(recovery)
     measured = measure_downtime(recovery)
+    if replaces_primary(recovery) and not measured.was_seen:  # no key was lost
+        return without_primary
     downtime = measured.sentence
     if recovery.recovery_times.written_off or left_out(recovery) or _had_server_outage(recovery):
         downtime = f"On the recovered instances only, {downtime[0].lower()}{downtime[1:]}"

@@ -43,13 +43,12 @@ from drengine.estate.recovery.follow_up import CHANGES_FACT, is_rejected_with
 from drengine.estate.recovery.purpose import (
     CHECKS_RESTORE,
     CREATES_HSM,
-    PROVES_VAULT,
     READS_EXCHANGE_KEY,
     RESTORES_BACKUP,
     SWITCHES_CONSUMER,
     UPLOADS_DOMAIN,
     Purpose,
-    actions_of,
+    is_whole_incident,
     purpose_of,
     steps_that,
 )
@@ -167,18 +166,14 @@ def _is_planned_work(view: RunView) -> bool:
     return is_test or view.plan.is_planned_change
 
 
-def _repairs_vault(view: RunView) -> bool:
-    return PROVES_VAULT in actions_of(view.root.first_record)
-
-
 def _report_commands(view: RunView, why: str = "") -> Iterator[NextCommand]:
     """Yield the command that writes the run's report, unless its evidence is sealed.
 
-    For an exercise, a vault's repair or planned work, that command also writes the record.
+    For an exercise, planned work or an incident's only run, that command also writes the record.
     """
     run, root = view.root_run, view.root
     is_exercise = has_temporary_hsm(root) and root.run_class is RunClass.DRILL
-    if is_exercise or _repairs_vault(view) or _is_planned_work(view):
+    if is_exercise or is_whole_incident(root.first_record) or _is_planned_work(view):
         why = why or "for an auditor, add --package FILE.zip"
         yield next_command("drengine report {}", run, why=why)
     elif not view.is_sealed:  # a sealed bundle contains the report

@@ -39,8 +39,8 @@ from drengine.estate.recovery.outside_work import (
     outside_work_in,
 )
 from drengine.estate.recovery.purpose import (
-    PROVES_VAULT,
     actions_of,
+    is_whole_incident,
     needs_protection,
 )
 from drengine.estate.recovery.read_tasks import most_urgent_first, tasks_of_runs
@@ -624,17 +624,15 @@ class RunFollower:
         root = view.root
         self._tasks = None
         recovery = recovery_of(store, root)
-        is_of_vault = PROVES_VAULT in actions_of(root.first_record)
-        has_record = (
-            recovery or is_of_vault or root.run_class in (RunClass.DRILL, RunClass.TABLETOP)
-        )
+        is_whole = is_whole_incident(root.first_record)
+        has_record = recovery or is_whole or root.run_class in (RunClass.DRILL, RunClass.TABLETOP)
         if has_record and root.status.is_over:
             view.bundle_folder = str(bundle_folder(store.home, root.run))
         if recovery is None:  # an open or cancelled recovery has tasks, too
             first_record = root.first_record
             actions = actions_of(first_record)
             is_recovery = needs_protection(actions, first_record["inputs"], root.run_class)
-            if not (is_recovery or is_of_vault):
+            if not (is_recovery or is_whole):
                 return
             recovery = root.run
         elif root.status.is_over:

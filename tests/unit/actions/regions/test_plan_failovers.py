@@ -13,7 +13,7 @@ from drengine.estate.azure_resources import FailoverGroup, Instance
 from drengine.estate.consumers.key_validation import KeyValidation
 from drengine.runbook.types.findings import Severity
 
-CHECK, PROVE = check_failovers.ACTIONS
+CHECK, PROVE, _ = check_failovers.ACTIONS
 FOG_ID = MI.replace("managedInstances", "locations/west/instanceFailoverGroups/fog")
 FOG = FailoverGroup(FOG_ID, "fog", "rg", "north", "Secondary", "CATCH_UP", FIRST, COPY)
 

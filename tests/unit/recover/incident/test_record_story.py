@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
+from types import SimpleNamespace
 
 import pytest
 from support.journal_story import Story, make_plan
@@ -12,10 +13,13 @@ from drengine.cli.runs.planned_moves import describe_planned_moves
 from drengine.common.canonical_json import digest
 from drengine.engine.state.notes import FoundLoss, LossCause
 from drengine.engine.state.records import RecordType as R
+from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.facts.changes import list_changed_resources
-from drengine.evidence.facts.types import RequestFacts, ResourceFacts
+from drengine.evidence.facts.types import DatabaseFacts, RequestFacts, ResourceFacts
+from drengine.evidence.report.outcome import list_replaced_instances
 from drengine.evidence.report.render import render_record
+from drengine.evidence.report.summary import describe_recovery
 from drengine.recover.incident.record import RecordPlace, read_record
 from drengine.runbook.types.runbook import RunClass
 
@@ -85,6 +89,25 @@ def test_a_failover_without_a_result_is_neither_done_nor_left_out(incident_home,
     record = record_of(begin_failover(incident_home).cleared("move").intent("move"))
     assert "isn't confirmed" in " ".join(record.story)
     assert record.scope.changed == ["failover group fog"]
+
+
+@pytest.mark.parametrize(("status", "replaced"), [("Online", ["mi-we"]), ("Restoring", [])])
+def test_a_lost_primary_is_replaced_only_by_online_databases(
+    incident_home, record_of, status, replaced
+):
+    (facts,) = record_of(begin_failover(incident_home).does("move")).runs
+    (run,) = facts.runs
+    proof = replace(run.steps[0], id="prove", action="sqlmi.prove_primary")
+    approved = {"failovers": [{"group": "fog", "databases": ["sales"]}]}
+    facts = replace(
+        facts,
+        verdict=Verdict.RECOVERED,
+        runs=(replace(run, steps=(*run.steps, proof)),),
+        gates=(SimpleNamespace(facts=approved),),
+        databases=(DatabaseFacts("mi-ne", "sales", "Online", status, "", "", None),),
+    )
+    assert list_replaced_instances(facts) == replaced
+    assert "HSM" not in describe_recovery(facts)
 
 
 @pytest.mark.parametrize(("fail_back", "count"), [(True, 2), (False, 1)])
