@@ -29,8 +29,6 @@ class Detail(IntEnum):
     FULL = auto()  # in a log, where nobody can ask for details
     SHORT = auto()  # warnings have their short wording, unless a remedy is due
     COUNTED = auto()  # routine items are counted, and short sentences share rows
-    BRIEF = SHORT
-    CONDENSED = COUNTED
 
 
 def fit_decision(

@@ -161,8 +161,8 @@ async def _read_first(ctx: StepContext) -> AccessReading:
 
 
 async def _read_excluded(ctx: StepContext, left_out: LeftOut) -> Sequence[ConsumerAccess]:
-    """Read the identities and keys of the consumers that are left out, if there are any."""
-    if not (left_out.excluded or left_out.revocations):
+    """Read the identities and keys of the consumers that are left out, if an input names any."""
+    if not left_out.excluded:
         return ()
     inventory = inventory_if_any(ctx)
     users = await find_users(ctx.cloud, ctx.where, ctx.target.name, inventory=inventory, quick=True)
@@ -236,7 +236,8 @@ def find_excess_grants(
 
 def advise_people(cause: AccessCause) -> str:
     """Return who removes a cause, how, and with which command."""
-    return ": ".join(filter(None, (cause.team, cause.remedy, cause.command)))
+    remedy = ": ".join(filter(None, (cause.team, cause.remedy, cause.command)))
+    return "\n".join([remedy, *(f"{text}: {line}" for text, line in cause.list_alternatives())])
 
 
 def _warning(text: str, advice: str, *, by_run: bool = False, **facts: str) -> JsonObject:
