@@ -73,7 +73,7 @@ def follow_open_incidents(
     def warn_of_incidents() -> Findings:
         here = _list_local(store, is_lab=plan.cloud.lab) if own else ()
         return tuple(
-            warn("open-incident", _describe(incident, own), _advise(incident))
+            warn("open-incident", _describe(incident, own), _advise(incident)).in_short()
             for incident in (*here, *elsewhere)
             if incident.consumers & own and incident.run not in closed
         )

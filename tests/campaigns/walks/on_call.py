@@ -27,7 +27,7 @@ _ROLES = "incident-commander,security-officer,hsm-administrator,database-owner"
 _SIGN = ("--passphrase", "env:PASS")
 _OFFER = r"\[y/N\]"
 _IS_REGION_LOST = r"(?i)region lost|lost, too|Are its instances in|lost for longer"
-_READING_SECONDS = 60
+_READING_SECONDS = 45
 """How long a person stays at a question, or at a waiting run, until it names each outage."""
 _STEP_MS = 60_000
 _PATIENCE_MS = 30 * 60_000
@@ -61,12 +61,15 @@ class Operator:
         scan = self._room.finish(self._start(OPERATOR, "scan"))
         scan_json, recover_json = self._read_json("scan"), self._read_json("recover")
         (self._machine(OPERATOR) / "plan.json").unlink(missing_ok=True)
+        changes = self._azure.list_changes(first_request)
+        self._journal.read()
+        # At a terminal, `recover` finishes the clean-up that a cancel has asked for.
+        must_clean_up = any(view.rolls_back for view in self._journal.open_runs)
+        recover = self._look_at_recover()
+        if not must_clean_up:
+            changes = self._azure.list_changes(first_request)
         return Look(
-            Answer("scan", scan.code, scan.screen),
-            scan_json,
-            self._look_at_recover(),
-            recover_json,
-            self._azure.list_changes(first_request),
+            Answer("scan", scan.code, scan.screen), scan_json, recover, recover_json, changes
         )
 
     def _read_json(self, command: str) -> Answer:

@@ -9,13 +9,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from drengine.lab.spec import ConsumerSpec, EstateSpec, GroupSpec, InstanceSpec, KeySpec, VaultSpec
+from drengine.lab.spec import (
+    ConsumerSpec,
+    DatabaseSpec,
+    EstateSpec,
+    GroupSpec,
+    InstanceSpec,
+    KeySpec,
+    VaultSpec,
+)
 
 WEST, NORTH = "westeurope", "northeurope"
 HSM, WEST_VAULT, NORTH_VAULT = "contoso--hsm", "kv-amber", "kv-cedar"
 STORES = (HSM, WEST_VAULT, NORTH_VAULT)
 GROUP, PRIMARY, SECONDARY = "fog-sales", "mi-first", "mi-second"
 INSTANCE, SERVER, DISKS, FILES = "mi-alone", "sql-shop", "disks-web", "files-logs"
+POSTGRES, KEYED_DATABASE, MENTION = "pg-crm", "db-tenant", "logic-notes"
 KEYS, NORTH_KEYS = ("tde", "app"), ("log", "web")
 """The lab links a key of each vault that has one of that name, so only a pair shares names."""
 
@@ -52,7 +61,8 @@ class Route:
         consumers: name -> `STORE/KEY REGION`. The primary stands for its group.
         traits: `kit`; `roles`, if the vaults use them instead of access policies; `pair`, if the
             group's secondary has a copy of the key in its own region; `omit`, if lists leave out
-            a lost region's resources instead of failing.
+            a lost region's resources instead of failing; `untidy`, if others have access to
+            the vaults, and a Logic App names a key.
     """
 
     seed: int
@@ -95,7 +105,7 @@ def read_stored_routes() -> dict[int, Route]:
 
 def route_of(seed: int) -> Route:
     chance = random.Random(seed)
-    odds = {"kit": 0.3, "roles": 0.5, "pair": 0.4, "omit": 0.3}
+    odds = {"kit": 0.3, "roles": 0.5, "pair": 0.4, "omit": 0.3, "untidy": 0.3}
     traits = {name for name, share in odds.items() if chance.random() < share}
 
     def place(store: str = "", region: str = "") -> str:
@@ -108,7 +118,8 @@ def route_of(seed: int) -> Route:
     consumers = {PRIMARY: place(group_store, WEST)}
     if group_store != HSM or chance.random() < 0.4:
         consumers[INSTANCE] = place("" if group_store == HSM else HSM)
-    consumers |= {name: place() for name in chance.sample((SERVER, DISKS, FILES), 2)}
+    others = chance.sample((SERVER, DISKS, FILES, POSTGRES, KEYED_DATABASE), 2)
+    consumers |= {name: place() for name in others}
     estate = Route(seed, consumers, frozenset(traits), ())
     return Route(seed, consumers, estate.traits, tuple(_choose_events(chance, estate)))
 
@@ -170,7 +181,7 @@ def _choose_accident(chance: random.Random, estate: Route) -> tuple[str, str, st
         ("key-deleted", in_vault + key): 1,
         ("vault-deleted" if in_vault else "hsm-deleted", store): 2,
         ("vault-model-switched", store): 0.5 if in_vault else 0,
-        ("identity-deleted", victim): 0.4,
+        ("identity-deleted", victim): 0 if victim in (POSTGRES, KEYED_DATABASE) else 0.4,
     }
     ((kind, target),) = chance.choices(list(accidents), list(accidents.values()))
     return kind, target, store
@@ -191,18 +202,31 @@ def estate_of(route: Route) -> EstateSpec:
     def having(name: str) -> list[str]:
         return [name] if name in route.consumers else []
 
+    def keyed_database(name: str) -> DatabaseSpec:
+        spec = consumer(name)
+        return DatabaseSpec(name, spec.location, spec.key, vault=spec.vault, server="sql-host")
+
+    databases = tuple(map(keyed_database, having(KEYED_DATABASE)))
+    hosts = (InstanceSpec(spec.server, spec.location, (), key="") for spec in databases)
+    is_untidy = "untidy" in route.traits
+    mention = ConsumerSpec(MENTION, WEST, KEYS[0], vault=WEST_VAULT)
     north_keys, original = ((), WEST_VAULT) if is_pair else (tuple(map(KeySpec, NORTH_KEYS)), "")
     return EstateSpec(
         source_hsm=HSM,
         purge_protection=True,
         keys=keys,
         vaults=(
-            VaultSpec(WEST_VAULT, WEST, keys, uses_roles=uses_roles),
-            VaultSpec(NORTH_VAULT, NORTH, north_keys, original, uses_roles=uses_roles),
+            VaultSpec(WEST_VAULT, WEST, keys, uses_roles=uses_roles, untidy=is_untidy),
+            VaultSpec(
+                NORTH_VAULT, NORTH, north_keys, original, uses_roles=uses_roles, untidy=is_untidy
+            ),
         ),
         groups=(GroupSpec(GROUP, server(PRIMARY), SECONDARY, NORTH),),
         standalone=tuple(map(server, having(INSTANCE))),
-        sql_servers=tuple(map(server, having(SERVER))),
+        sql_servers=(*map(server, having(SERVER)), *hosts),
+        keyed_databases=databases,
+        postgres_servers=tuple(map(consumer, having(POSTGRES))),
+        logic_apps=(mention,) if is_untidy else (),
         disk_encryption_sets=tuple(map(consumer, having(DISKS))),
         storage_accounts=tuple(map(consumer, having(FILES))),
     )

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 from campaigns.estates import vault_truth
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.blob.domain import ARM_ACCOUNTS
-from drengine.lab.consumers import disk_sets, key_use
+from drengine.lab.consumers import key_use
+from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm import state as stores
 from drengine.lab.sql import state as sql
@@ -56,7 +56,9 @@ class LabState:
     lost_regions: frozenset[str] = frozenset()
 
     def find(self, name: str) -> ConsumerState:
-        return next(consumer for consumer in self.consumers if consumer.name == name)
+        """Return a consumer; a resource that uses no key counts as a healthy one."""
+        consumers = (consumer for consumer in self.consumers if consumer.name == name)
+        return next(consumers, ConsumerState(name, frozenset()))
 
     def has_silent_store(self, consumer: ConsumerState) -> bool:
         return bool(consumer.stores & self.silent_stores)
@@ -121,10 +123,12 @@ def read_state(tx: Tx) -> LabState:
             [row["status"] for row in databases],
         )
         consumers.append(consumer(doc, principal, uris, regions.SQL_PART, statuses))
-    for _, doc in (*tx.find(disk_sets.KIND), *tx.find(ARM_ACCOUNTS)):
+    for _, doc in (row for kind in STORE_KINDS for row in tx.find(kind)):
         if held := doc.get("held"):
             principal = key_use.caller_of(tx, doc).principal_id
-            consumers.append(consumer(doc, principal, [held["uri"]], regions.OTHER_PART))
+            part = regions.SQL_PART if sql.is_server(doc["id"]) else regions.OTHER_PART
+            statuses = ["Inaccessible"] if doc.get("down_ms") else []
+            consumers.append(consumer(doc, principal, [held["uri"]], part, statuses))
     groups = (
         GroupState(
             doc["name"], *(doc[role].rpartition("/")[2] for role in ("primary", "secondary"))
