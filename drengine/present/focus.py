@@ -15,6 +15,7 @@ class Focus:
     Attributes:
         stores: those whose recovery it offers, continues or reports; empty until that is known.
         groups: the names of the failover groups whose failover it offers or continues.
+        busy: the stores of a run that it only cleans up after, which ends no outage.
         named: the stores of its kit and its options. Without any, no outage is elsewhere.
         revoked: the lower-case ids of the consumers whose revocation was accepted.
         written_off: the lower-case names of the instances that were declared lost.
@@ -22,6 +23,7 @@ class Focus:
 
     stores: frozenset[StoreName] = frozenset()
     groups: frozenset[str] = frozenset()
+    busy: frozenset[StoreName] = frozenset()
     named: frozenset[StoreName] = frozenset()
     revoked: frozenset[str] = frozenset()
     written_off: frozenset[str] = frozenset()

@@ -68,9 +68,13 @@ class TenantWatch:
         tenant = self.tenant
         return self.focus.list_outages(tenant) if tenant else []
 
-    def turn_to(self, *stores: StoreName, groups: Iterable[str] = ()) -> None:
+    def turn_to(
+        self, *stores: StoreName, groups: Iterable[str] = (), busy: Iterable[StoreName] = ()
+    ) -> None:
         """Record which stores, and which failover groups by name, the command works on now."""
-        self.focus = replace(self.focus, stores=frozenset(stores), groups=frozenset(groups))
+        self.focus = replace(
+            self.focus, stores=frozenset(stores), groups=frozenset(groups), busy=frozenset(busy)
+        )
         self.on_news()
 
     def refresh(self) -> None:

@@ -131,11 +131,11 @@ class OutageReport:
         ]
 
     def _show_news(self) -> None:
-        stores = self.watch.focus.stores
+        stores, busy = self.watch.focus.stores, self.watch.focus.busy
         # The screens for the secondary's own store say what becomes of its group.
         others = [outage for outage in self._list_others() if outage.store not in stores]
         with self._lock:
-            if self._has_concluded or not stores:
+            if self._has_concluded or not (stores or busy):
                 return
             urgent = [outage for outage in others if not outage.is_elsewhere]
             self._display.other_outages = tuple(map(self._describe_with_command, urgent))
@@ -177,8 +177,11 @@ class OutageReport:
     def _describe_with_command(
         self, outage: TenantOutage, where: str = " in a second terminal"
     ) -> str:
-        recover = outage.recover_command(self.options)
-        return one_line(f"⚠ Another outage: {self._describe(outage)}. Recover it{where}: {recover}")
+        focus = self.watch.focus
+        new = ["--new"] if outage.store in focus.busy else []  # or it would wait for that run
+        recover = outage.recover_command([*new, *self.options])
+        label = "Another outage" if focus.stores else "Outage"
+        return one_line(f"⚠ {label}: {self._describe(outage)}. Recover it{where}: {recover}")
 
     def _describe_elsewhere(self, outages: Sequence[TenantOutage]) -> list[str]:
         match [outage for outage in outages if outage.is_elsewhere]:

@@ -135,6 +135,8 @@ def finish_abandoned_run(session: RecoverySession, view: RunView) -> bool:
             f"Run {run} is being cancelled or rolled back. Finishing that first. To compare"
             " the options without waiting, run this command with --new in another terminal."
         )
+        if watch := session.request.watch:
+            watch.turn_to(busy=watch.focus.stores)
         result = session.operator.drive(run)
         if not result.view.root.status.is_over:
             session.stopped = result

@@ -64,7 +64,9 @@ def resume_run(session: RecoverySession, known: KnownRun) -> bool:
             _offer_to_skip_checks(session, store, view)
     if is_ending or view.rolls_back:
         return finish_abandoned_run(session, view)
-    session.reporter.notice(f"Continuing run {run} ({known.runbook}) with its original inputs.")
+    session.reporter.notice(
+        f"Continuing run {run} ({known.runbook}) with its original inputs, for {session.hsm}."
+    )
     if not session.driven_runs:
         warn_of_dropped_inputs(session.reporter, plans, session.request.inputs)
     return drive_run(session, run)
