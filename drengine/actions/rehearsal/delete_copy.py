@@ -205,7 +205,11 @@ async def _linked_consumers(ctx: StepContext) -> list[str]:
         await require_no_other_use(ctx)
         return []
     users = await users_of(ctx, ctx.target, roles=False)
-    return [f"{user} has a key of it linked" for user in users.names]
+    # The search keeps the inventory's consumers that it can't read, whichever HSM they used then.
+    unread = [consumer for consumer in users.consumers if consumer.id.lower() in users.errors]
+    linked = replace(users, consumers=tuple(row for row in users.consumers if row not in unread))
+    reasons = [f"{user} has a key of it linked" for user in linked.names]
+    return reasons + [f"{consumer.name} can't be read, and may use it" for consumer in unread]
 
 
 def _refuse_if_unproved(ctx: StepContext, request: str, reasons: list[str], remedy: str) -> None:
