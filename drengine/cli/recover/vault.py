@@ -60,7 +60,7 @@ def recover_vault(
     if run:
         if not cancel_if_unwanted(home, operator, reporter, request, run, is_new=is_new):
             reporter.notice(f"Continuing run {run}, which repairs {name}.")
-            return _drive(operator, run)
+            return drive_and_record(operator, run)
         if run in find_open_repairs(home, request.run_class).values():
             operator.drive(run)  # only ends it
     vault = read_vault_state(AzureReader(home, operator.sign_in, reporter), request.run_class, name)
@@ -108,7 +108,7 @@ def _offer_repair(
         if not vault.diagnosis.causes:  # a revalidation may fail for a cause that wasn't read
             output.say_wrapped(advise_on_doubts(vault.reading, vault.diagnosis, vault.principal))
     if operator.has_start_flag or _agrees(operator, vault, planned):
-        return _drive(operator, planned.plan)
+        return drive_and_record(operator, planned.plan)
     output.say(f"Nothing was started. Next: {show.continue_command()}   # to start the repair")
     return 0
 
@@ -198,7 +198,8 @@ def _agrees(operator: TerminalOperator, vault: VaultState, planned: Planned) -> 
         show.show_cautions(plan_cautions(planned, operator.home.clock().now_ms()), in_full=True)
 
 
-def _drive(operator: TerminalOperator, run: Plan | RunId) -> int:
+def drive_and_record(operator: TerminalOperator, run: Plan | RunId) -> int:
+    """Drive a run that no other follows, seal it and write its record; return the exit code."""
     RESPONSES.set(None)  # the run must read everything again
     result = operator.drive(run)
     ended, kit = result.view.root, operator.kit
