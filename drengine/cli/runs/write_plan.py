@@ -161,7 +161,7 @@ def ask_incident_time(now_ms: int) -> str:
         typed = ask_line(
             f"When did the incident begin, in UTC? Such as {now[11:16]} or {now}; Enter if unknown"
         )
-        if not typed:
+        if typed.lower() in ("", "now"):  # a plan without a time counts from now
             return ""
         try:
             return parse_incident_time(with_utc_date(typed, now_ms), now_ms)
