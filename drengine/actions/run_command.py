@@ -29,11 +29,12 @@ from drengine.actions.action import (
     Verified,
 )
 from drengine.common.canonical_json import JsonObject
+from drengine.common.earlier_wordings import TIMED_OUT, WROTE
 from drengine.common.errors import GuardError, StepFailed
 from drengine.common.ids import command_name
 from drengine.common.shell import command
 from drengine.common.traits import COMMAND_OUTPUT, Trait
-from drengine.runbook.command_output import TIMED_OUT, WROTE, mask_output, read_declared_outputs
+from drengine.runbook.command_output import mask_output, read_declared_outputs
 from drengine.runbook.needed_outputs import found_command, outputs_not_read_back, resolve_advice
 from drengine.runbook.types.catalogue import (
     CHECKED_COMMAND,

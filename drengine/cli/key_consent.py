@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from drengine.ceremony.workers.messages import without_accept_option
 from drengine.cli import output
 from drengine.cli.asking import ask_line
 from drengine.common.errors import ShareError
@@ -14,7 +13,7 @@ def accepts_open_permissions(error: ShareError, ask: Callable[[str], str] = ask_
     """Show why a key file isn't private, and return whether the person types their consent."""
     lines = [
         f"⚠ {error.message}. To make it private:",
-        f"  {without_accept_option(error.hint)}",
+        f"  {error.hint_without_option or error.hint}",
         "That doesn't work on a read-only drive, or on a Windows drive in WSL.",
         "You can also accept the file as it is. In a ceremony, the evidence records that.",
     ]

@@ -11,6 +11,9 @@ from typing import Final, Self
 SIGN_IN: Final = "az login"
 """The hint of an error that only needs a new sign-in."""
 
+MOVE_CERTIFICATE: Final = "Move the certificate with the same name out of the key's folder."
+"""The hint about a wrong certificate, for a command without the option --cert."""
+
 
 class DrError(Exception):
     """Base of all errors that drengine raises on purpose.
@@ -25,6 +28,7 @@ class DrError(Exception):
         traits: what code needs to know about the error; see `common/traits.py`.
         commands: those in the hint that remove the cause. `status` lists them as next commands.
         details: further members for `-o json`. The journal doesn't keep them.
+        hint_without_option: if `hint` offers an option, the hint for a command that lacks it.
     """
 
     code: str = "DR-X000"
@@ -32,6 +36,7 @@ class DrError(Exception):
     traits: tuple[str, ...] = ()
     commands: tuple[str, ...] = ()
     details: dict[str, object] | None = None
+    hint_without_option: str | None = None
 
     def __init__(
         self, message: str, *, hint: str = "", code: str = "", exit_code: int | None = None
@@ -338,10 +343,26 @@ class NotCopied(JournalError):
 
 
 class CeremonyError(DrError):
-    """The quorum ceremony refuses to continue."""
+    """The quorum ceremony refuses to continue.
+
+    Parameters:
+        certificates: the thumbprints of the custodians whom the error is about.
+    """
 
     code = "DR-C001"
     exit_code = 15
+
+    def __init__(
+        self,
+        message: str,
+        *,
+        hint: str = "",
+        certificates: tuple[str, ...] = (),
+        hint_without_option: str | None = None,
+    ) -> None:
+        super().__init__(message, hint=hint)
+        self.hint_without_option = hint_without_option
+        self.certificates = certificates
 
 
 class QuorumError(CeremonyError):

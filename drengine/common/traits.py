@@ -37,6 +37,7 @@ class Trait(StrEnum):
     COUNTS_INACCESSIBLE = "counts-inaccessible"  # the count of databases that each step repeats
     PAST_AUTO_HEAL = "past-auto-heal"  # databases have missed the auto-heal window
     LATE_INVENTORY = "late-inventory"  # the inventory is from after the incident began
+    UNRECORDED_TAGS = "unrecorded-tags"  # a policy denies an HSM whose tags no inventory has
     NEEDS_STATE_DIRECTORY = "needs-state-directory"  # its advice works only on this machine
 
     # Records that stop or end a run

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from types import MappingProxyType
 from typing import Any, Final
 
 from drengine.estate.complete_inventory import UNREAD
 from drengine.estate.consumers.key_users import GAP
-from drengine.estate.earlier_findings import translate_earlier_sentence
+from drengine.estate.earlier_findings import (
+    reports_outage,
+    translate_earlier_sentence,
+    was_region_down,
+)
 from drengine.runbook.types.findings import STOPS
 
 CHECK: Final = "check"
@@ -31,14 +36,11 @@ RECOMMENDATION: Final = "recommendation"
 BACKUP_TEST: Final = "backup_test"
 """The fact that says how the pre-restore check ended: `passed`, `failed` or `skipped`."""
 
-REGION_SILENT: Final = "its primary region doesn't respond"
-"""Ends the finding that an HSM's settings are those of an earlier read."""
+_UNANSWERED: Final = re.compile(r" 50[234] ")
+"""The statuses of an outage, in a subject from `gap_subject`."""
 
-WHILE_DOWN: Final = "was down"
-"""Follows the region's name in a finding that was recorded while a lost region was awaited."""
-
-_UNANSWERED: Final = re.compile(rf"(?:answered|responded with) 50[234]\b|{REGION_SILENT}$")
-"""A stored finding has Azure's response only as text."""
+_HSM_ID: Final = re.compile(r"(?i)/\S+/managedHSMs/[\w-]+")
+"""The subject of the finding that the HSM's own region doesn't respond."""
 
 _REQUEST_ID_OR_TIME: Final = re.compile(
     r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d[\d.]*Z",
@@ -189,18 +191,29 @@ class FindingGroup:
         return remedies
 
 
-def find_unanswered_reads(findings: Sequence[Todo]) -> list[Todo]:
+def find_unanswered_reads(
+    findings: Sequence[Todo], subjects: Mapping[str, str] = MappingProxyType({})
+) -> list[Todo]:
     """Return the warnings that only say that Azure didn't answer, after a region's failover.
 
     The list is empty unless the findings show both a recovery and a region that is or was down.
+
+    Parameters:
+        subjects: those of the check that has made the findings.
     """
-    after_recovery = [todo.message for todo in findings if todo.rule == PROTECTION]
-    is_awaited = any(f" {WHILE_DOWN}: " in message for message in after_recovery)
-    is_silent = any(todo.message.endswith(REGION_SILENT) for todo in findings)
-    if not (after_recovery and (is_awaited or is_silent)):
+
+    def is_silent(todo: Todo) -> bool:
+        return bool(_HSM_ID.fullmatch(subjects.get(todo.message, "")))
+
+    def is_unanswered(todo: Todo) -> bool:
+        is_outage = _UNANSWERED.search(subjects.get(todo.message, ""))
+        return bool(is_outage) or is_silent(todo) or reports_outage(todo.message)
+
+    is_down = any(is_silent(todo) or was_region_down(todo.message) for todo in findings)
+    if not is_down or all(todo.rule != PROTECTION for todo in findings):
         return []
     warnings = (todo for todo in findings if not todo.stops and todo.rule != PROTECTION)
-    return [todo for todo in warnings if _UNANSWERED.search(todo.message)]
+    return list(filter(is_unanswered, warnings))
 
 
 def group_findings(findings: Iterable[Todo]) -> list[FindingGroup]:

@@ -12,6 +12,8 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.common.errors import SIGN_IN, AzureError, DrError, NotAuthorized, UnknownOutcome
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
 
 
 class Failure(StrEnum):
@@ -63,6 +65,11 @@ _FIREWALL_TEXT: Final = re.compile(
 )
 _POLICY_TEXT: Final = re.compile(r"(?i)disallowed ?by|governancepolicy")
 _MFA_TEXT: Final = re.compile(r"(?i)multi-?factor|through MFA|MFAforAzure")
+
+
+def retry_hint(run: RunId) -> str:
+    """Return the hint for a passing fault that has no remedy of its own."""
+    return f"{TRY_AGAIN}: {command('drengine resume {}', root_of(run))}"
 
 
 def why_failed(error: DrError) -> Failure:

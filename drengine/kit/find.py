@@ -47,10 +47,11 @@ def find_kit(
         return candidates[options.ask_which(list(candidates))]
     command_line = reporter.command_line()
     template = "\n  drengine {} --kit {}" if command_line else "\n  {}--kit {}"
-    commands = []
-    for description, candidate in candidates.items():
-        hsm_name = description.partition(" (")[0]
-        commands.append(command(template, command_line, candidate.address) + f"   # {hsm_name}")
+    hsm_names = {kit.address: kit.hsm for kit in _joined_kits(home)}
+    commands = [
+        command(template, command_line, candidate.address) + f"   # {hsm_names[candidate.address]}"
+        for candidate in candidates.values()
+    ]
     raise UsageError(
         "this machine has joined several kits", hint=f"Name one of them:{''.join(commands)}"
     )

@@ -29,6 +29,7 @@ from drengine.estate.differences.inventory_losses import (
     with_losses_of,
 )
 from drengine.estate.differences.records import Kind
+from drengine.estate.earlier_findings import names_creation_time
 from drengine.estate.hsm.lineage import LINEAGE, lineage_of
 from drengine.estate.hsm.production import HsmSuccession, SuccessionKind, overtakes
 from drengine.estate.hsm.roles import ADMINISTRATOR
@@ -249,7 +250,7 @@ def is_created_by_recovery(kit: Kit, loss: Loss) -> bool:
         closing = json.loads(kit.get_object(outcome.inventory, may_be_missing=True) or b"{}")
         created_at = closing.get("hsm", {}).get("created_at")
         is_new = (instant_ms(created_at) or 0) > (outcome.open_ms or outcome.began_ms)
-        if is_new and created_at in loss.message:
+        if is_new and names_creation_time(loss.message, created_at):
             return True
     return False
 

@@ -60,7 +60,7 @@ def parse_roles(typed: Iterable[str], known: Sequence[str]) -> tuple[str, ...]:
         words += [role for role in by_lower if role not in (OWNER, OPERATOR)]
     for word in words:
         if word not in by_lower:
-            suggestion = did_you_mean(word, known).partition(" (")[0]
+            suggestion = did_you_mean(word, known, most_listed=0)
             hint = f"The roles are: {', '.join(known)}."
             if word == "custodian":
                 suggestion = ""

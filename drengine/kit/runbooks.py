@@ -169,6 +169,7 @@ class Runbooks:
         except DrError as error:
             error.message = f"your own runbook for {name} doesn't load: {error.message}"
             if name not in self.given:
+                error.hint_without_option = error.hint
                 error.hint = f"{error.hint}\n{USE_SHIPPED}".strip()
             raise
         for own_name, document in in_use.own.items():

@@ -390,6 +390,11 @@ def from_document(document: dict[str, Any]) -> Settings:
     return Settings(**with_strict(document))
 
 
+def is_number_setting(name: str) -> bool:
+    """Return whether a setting's value is a number."""
+    return _TYPES.get(name) in (float, int, int | None)
+
+
 def find_setting_error(name: str, value: Any) -> str:
     """Return why a setting cannot have a value; empty if it can."""
     if name not in _TYPES:
@@ -412,7 +417,7 @@ def find_setting_error(name: str, value: Any) -> str:
         if any(value == choice and type(value) is type(choice) for choice in choices):
             return ""
         return f"expected one of {', '.join(map(repr, choices))}, found {value!r}."
-    if kind in {float, int} or kind == int | None:
+    if is_number_setting(name):
         if _is_valid_number(kind, value):
             return ""
         return f"expected a number, zero or more, found {value!r}."

@@ -11,11 +11,9 @@ from collections.abc import Collection
 from functools import cache
 from typing import Final
 
+from drengine.common.earlier_wordings import without_output as without_output  # noqa: PLC0414
 from drengine.common.secret import MASK, NOT_KEPT
 from drengine.runbook.input_types import looks_secret
-
-TIMED_OUT: Final = "it took too long and was ended"
-WROTE: Final = "; the command wrote: "
 
 _PASSWORD: Final = "(?:password|passwd|passphrase|pwd|_pass)"  # noqa: S105 - names, not values
 _OTHER_NAME: Final = (
@@ -79,8 +77,6 @@ _FORMS: Final = tuple(
 )
 """Each pattern's first group is what precedes a secret; the rest of a match is the secret."""
 
-_QUOTATION: Final = re.compile(rf"(: exit code -?\d+|: {TIMED_OUT}): .*|{WROTE}.*", re.DOTALL)
-
 
 @cache
 def _compile_forms() -> tuple[re.Pattern[str], ...]:
@@ -115,12 +111,3 @@ def has_unmasked_secret(text: str) -> bool:
     matches = (match for form in _compile_forms() for match in form.finditer(text))
     values = (text[match.end(1) : match.end()] for match in matches)
     return any(value.strip("\"'") and MASK not in value for value in values)
-
-
-def without_output(message: str) -> str:
-    """Return a recorded message up to where it quotes a command's output.
-
-    Every release has put the output into its errors, for the operator. Stops, skips and manual
-    tasks repeat those errors, so no member of a record marks the place.
-    """
-    return _QUOTATION.sub(r"\1", message)

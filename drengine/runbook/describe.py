@@ -39,6 +39,7 @@ class DescribedStep:
         after: the steps that it waits for, except those that it also waits for indirectly.
         gates: the gates right before it; empty if it can run without any of them.
         who: the people who approve, deliver or do something.
+        who_in_brief: the same, without the count if one approval is all that a gate asks for.
         approvals: how many people must approve; 0 if it is not a gate.
         checks: "before", "after" or "approval" -> rule id -> title.
         details: all other facts, each as a label and a text.
@@ -55,6 +56,7 @@ class DescribedStep:
     after: tuple[str, ...]
     gates: tuple[str, ...]
     who: str
+    who_in_brief: str
     approvals: int
     roles: tuple[str, ...]
     irreversible: NoReturn | None
@@ -168,6 +170,7 @@ def describe(
             after=direct_needs,
             gates=gates,
             who=_describe_people(step, runbook),
+            who_in_brief=_describe_people(step, runbook, is_brief=True),
             approvals=gate.approvals if gate else 0,
             roles=gate.roles if gate else (),
             irreversible=_describe_no_return(step, runbook, actions.get(step.id), child, case),
@@ -271,10 +274,12 @@ def _tasks(step: Step) -> list[Any]:
     return [task for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else []
 
 
-def _describe_people(step: Step, runbook: Runbook) -> str:
+def _describe_people(step: Step, runbook: Runbook, *, is_brief: bool = False) -> str:
     """Return who approves a gate, delivers a restore blob or does a step's tasks; else empty."""
     if gate := step.gate:
         roles = " or ".join(map(role_in_words, gate.roles)) or "any approver"
+        if is_brief and gate.approvals == 1 and not gate.break_glass:
+            return roles
         break_glass = (
             "; in an emergency, any one approver with a reason" if gate.break_glass else ""
         )

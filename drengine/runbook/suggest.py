@@ -11,7 +11,7 @@ MAX_KNOWN: Final = 500
 MAX_LISTED: Final = 12
 
 
-def did_you_mean(name: str, known: Iterable[str]) -> str:
+def did_you_mean(name: str, known: Iterable[str], most_listed: int = MAX_LISTED) -> str:
     """Return a suffix for a message: `; did you mean 'x'?`, or else the known names if few.
 
     It is empty if no name is similar and there are too many to list.
@@ -19,7 +19,7 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     names = sorted(candidate for candidate in known if candidate.isprintable())[:MAX_KNOWN]
     if similar := find_similar(name, names):
         return f"; did you mean {similar!r}?"
-    if 0 < len(names) <= MAX_LISTED:
+    if 0 < len(names) <= most_listed:
         return f" (known: {', '.join(names)})"
     return ""
 

@@ -429,9 +429,9 @@ def test_a_request_under_a_custodians_name_is_called_unverified_until_they_join_
     assert whom_to_call(site) == f"2 custodians (ben; ada may not be ready: {why})"
     assert f"ada doesn't count for a quorum: {why}" in by("ben", "people", typed=("",)).out
     with site.open() as kit:
-        assert why in with_kit_remedy(kit, Todo("custodians", "ada: never proved", "")).message
-        no_quorum = Todo("custodians", "no quorum can be reached", "", stops=True)
-        assert with_kit_remedy(kit, no_quorum).message == "no quorum is confirmed"
+        assert why in with_kit_remedy(kit, Todo("custodians", "", ""), "never proved ada").message
+        no_quorum = with_kit_remedy(kit, Todo("custodians", "", "", stops=True), "1 is ready")
+        assert no_quorum.message == "no quorum is confirmed: 1 is ready"
         for_ceremony = read_register(register_folder(kit))
     assert {enrolment.name for enrolment in for_ceremony.enrolments} == {"ada", "ben"}
 

@@ -40,7 +40,6 @@ from drengine.estate.differences.check_snapshot import (
 from drengine.estate.differences.handover import describe_differences
 from drengine.estate.differences.inventory_losses import (
     HANDOVER_KINDS,
-    LACKS_OPERATIONS,
     OTHER_MATERIAL,
     LinkingConsumer,
     compare_with_lost,
@@ -52,6 +51,7 @@ from drengine.estate.differences.inventory_losses import (
 from drengine.estate.differences.keys import VersionId
 from drengine.estate.differences.records import Difference, Kind
 from drengine.estate.differences.roles import Role
+from drengine.estate.earlier_findings import list_removed_operations
 from drengine.estate.inventory import Inventory, KeyEntry, LostEntry
 from drengine.runbook.types.findings import Finding, Severity, warn
 from drengine.runbook.types.known_inputs import given_object
@@ -337,8 +337,7 @@ def _repair_command(ctx: StepContext, entry: LostEntry, present: KeyEntry) -> st
     if entry["state"] == OTHER_MATERIAL:
         return ""
     version = (present["name"], present["version"])
-    if entry["state"].startswith(LACKS_OPERATIONS):
-        removed = entry["state"].removeprefix(LACKS_OPERATIONS).split(", ")
+    if removed := list_removed_operations(entry["state"]):
         operations = {*present.get("key_ops", ()), *removed}
         fix = fixes.allow_operations(ctx.source.name, version, operations, ctx.source.uri)
         return fix.commands[0]

@@ -105,7 +105,12 @@ def _report_chain(ctx: StepContext, chain: AccessChain) -> Iterator[Finding]:
         is_down_for_role = cause.kind is CauseKind.NO_ROLE and chain.access.inaccessible
         rule = "I03" if is_down_for_role else CONSUMER_KEY
         text = f"{subject} is without its key: {cause.problem}"
-        finding = warn(rule, text, _advise(ctx, cause), **{STOPS: True, SUBJECT: subject})
+        advice = _advise(ctx, cause)
+        if revocations:
+            advice = (
+                f"It was revoked: {revocations[0].text}. Ask the security officer first. {advice}"
+            )
+        finding = warn(rule, text, advice, **{STOPS: True, SUBJECT: subject})
         yield finding.about(chain.consumer.id.lower(), cause.id)
 
 

@@ -6,6 +6,7 @@ end. A finding that would stop a recovery, or that stops databases now, has the 
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Awaitable, Iterable, Iterator
 from dataclasses import replace
@@ -67,7 +68,6 @@ from drengine.actions.lookup.target import used_keys
 from drengine.actions.rules.catalogue import RULES
 from drengine.actions.rules.consumers import switch_after_loss_warnings
 from drengine.actions.rules.contract import Rule
-from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql import switch_checks
 from drengine.actions.sql.groups import discover_groups
 from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
@@ -92,7 +92,13 @@ from drengine.estate.complete_inventory import (
     unsearched_users,
 )
 from drengine.estate.consumers.gaps import gap_remedy, load_gaps
-from drengine.estate.consumers.key_users import GAP, GAP_SUBJECTS, SUBJECT, Notes, principal_gaps_of
+from drengine.estate.consumers.key_users import (
+    GAP,
+    GAP_SUBJECTS,
+    SUBJECT,
+    Notes,
+    principal_gaps_of,
+)
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.differences.check_snapshot import PROTECTED, protected_in
 from drengine.estate.differences.failover_needs import region_findings
@@ -154,9 +160,9 @@ _MOST_DATES: Final = 50
 """The most dates that get a finding each. With a policy, thousands of keys can expire together."""
 
 
-def _stopping_warning(rule: str, message: str, advice: str) -> Finding:
+def _stopping_warning(rule: str, message: str, advice: str, **facts: object) -> Finding:
     """Return a warning that is marked as one that would stop a recovery, or stops databases now."""
-    return warn(rule, message, advice, **{STOPS: True})
+    return warn(rule, message, advice, **facts, **{STOPS: True})
 
 
 def _as_target(ctx: StepContext, resource_group: str = "") -> StepContext:
@@ -506,7 +512,6 @@ class CheckReadiness(ReadAction):
             has_storage_failed = rule in _STORAGE_RULES and _has_backup_failed(ctx)
             may_be_lost = isinstance(hsm, RecordedHsm) or has_storage_failed
             findings += await _check_rule(ctx, RULES[rule], may_be_lost=may_be_lost)
-        findings = _without_repeated_gaps(ctx, groups, findings)
         consumers = await check_consumers(ctx, hsms)
         findings += [
             *await access_findings(ctx, hsm, groups),
@@ -565,7 +570,12 @@ async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Fin
     try:
         facts = {need: await _FACTS[need].read(ctx) for need in rule.needs}
         if switch := facts.get("switch"):
-            rows = [with_production_remedy(ctx.source.name, row) for row in switch["instances"]]
+            reported = _list_reported_groups(ctx)
+            rows = [
+                with_production_remedy(ctx.source.name, row)
+                for row in switch["instances"]
+                if row["group"] not in reported
+            ]
             facts["switch"] = {**switch, "instances": rows}
         if "storage-role" in facts and _is_backed_up(ctx):  # Azure has evaluated the condition
             facts["storage-role"] = {**facts["storage-role"], "has_condition": False}
@@ -593,25 +603,21 @@ async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Fin
     return tuple(warnings)
 
 
-def _without_repeated_gaps(
-    ctx: StepContext, groups: Iterable[PlannedGroup], findings: Iterable[Finding]
-) -> list[Finding]:
-    """Drop the findings that a group can't be switched only because it could not be read.
+def _list_reported_groups(ctx: StepContext) -> set[str]:
+    """Return the names of the unreadable groups whose failed read has a finding of its own.
 
-    That applies if the inventory records the same failed read, which has a finding of its own.
+    That is so if the inventory records a failed read of one of their members.
     """
     inventory = inventory_of(ctx)
-    unread_ids = kept_resources(inventory)
-    causes = []
-    for group in groups:
-        cause = str(group.get("unread") or "")
-        is_gap = any(gap in cause for gap in inventory.get("gaps") or ())
-        has_unread_member = any(member["id"].lower() in unread_ids for member in group["members"])
-        if cause and (is_gap or has_unread_member):
-            causes.append(cause)
-    return [
-        finding for finding in findings if not any(cause in finding.message for cause in causes)
-    ]
+    subjects = (inventory.get(GAP_SUBJECTS) or {}).values()
+    unread_ids = {re.split("[ #]", subject)[0] for subject in subjects}
+    unread_ids |= set(kept_resources(inventory))
+    return {
+        group["name"]
+        for group in ctx.plan["groups"]
+        if "unread" in group
+        and any(member["id"].lower() in unread_ids for member in group["members"])
+    }
 
 
 def _backup_identity_findings(ctx: StepContext) -> Iterator[Finding]:
@@ -849,17 +855,17 @@ def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
     )
     if not quorum.reached:
         ready = format_count(quorum.ready, "custodian is", "custodians are")
-        text = f"no quorum can be reached: {ready} ready"
+        count = f"{ready} ready, {quorum.required} are needed"
         advice = (
             "Have the others practise; where some left, run custodian-rekey while the HSM lives."
         )
-        yield _stopping_warning(rule, f"{text}, {quorum.required} are needed", advice)
+        yield _stopping_warning(rule, f"no quorum can be reached: {count}", advice, subject=count)
     for custodian in quorum.custodians:
         if not custodian.is_ready:
             who = custodian.name or f"the custodian with the certificate {custodian.x5t_256}"
             text = f"{who}: {custodian.standing}"
             advice = "drengine ceremony check; where this person left: runbook custodian-rekey"
-            yield warn(rule, text, advice)
+            yield warn(rule, text, advice, subject=f"{custodian.standing} {custodian.name}".strip())
     advice = "The custodian renews it with 'drengine ceremony check'."
     proofs = [
         KnownDate(PROOF, custodian.name, custodian.overdue_ms, advice, days * DAY_MS)

@@ -16,7 +16,7 @@ from drengine.common.gather import each
 from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, instant_ms
 from drengine.estate.azure_resources import HsmResource
-from drengine.estate.consumers.key_users import gap_text
+from drengine.estate.consumers.key_users import SUBJECT, gap_subject, gap_text
 from drengine.estate.consumers.named_servers import list_server_keys
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.hsm.standby import StandbyState, standby_of
@@ -138,7 +138,7 @@ async def _check_standby(
     They say that its tags don't mark it as ready, that it lacks `needed` key versions, that its
     last refresh is over two days old, or that its keys can't be read.
     """
-    standby = standby_of(hsm)
+    standby, subject = standby_of(hsm), {SUBJECT: hsm.name.lower()}
     refreshed_ms = instant_ms(standby.refreshed_at) if standby else None
     if standby is None or standby.state != StandbyState.READY or refreshed_ms is None:
         text = f"{hsm.name} is no longer refreshed: its tags don't mark it as a ready standby"
@@ -146,7 +146,7 @@ async def _check_standby(
             "After a takeover or failback, attach it again: drengine explain mhsm-protect-again."
             " Otherwise build a standby: drengine explain mhsm-standby-build"
         )
-        return [warn("standby", text, advice)]
+        return [warn("standby", text, advice, **subject)]
     unusable = await find_unusable(ctx.cloud, hsm, needed, refreshed_ms)
     findings = []
     for keys, why in (
@@ -158,13 +158,14 @@ async def _check_standby(
                 f"{hsm.name} lacks {format_count(len(keys), 'key')} in use, {why}:"
                 f" {format_names(keys)}"
             )
-            findings.append(warn("standby", text, _REFRESH_ADVICE, **{STOPS: True}))
+            findings.append(warn("standby", text, _REFRESH_ADVICE, **subject, **{STOPS: True}))
     if not findings and refreshed_ms < ctx.now_ms - 2 * DAY_MS:
         text = f"the keys of {hsm.name} are of {standby.refreshed_at}"
         findings.append(
-            warn("standby", f"{text}: it is not refreshed every night", _REFRESH_ADVICE)
+            warn("standby", f"{text}: it is not refreshed every night", _REFRESH_ADVICE, **subject)
         )
     if unusable.error:
         text = f"it is not known whether {hsm.name} has the keys in use: {gap_text(unusable.error)}"
-        findings.append(warn("standby-unread", text, READ_ADVICE))
+        failed_read = {SUBJECT: gap_subject(hsm.id, unusable.error)}
+        findings.append(warn("standby-unread", text, READ_ADVICE, **failed_read))
     return findings

@@ -62,7 +62,6 @@ from drengine.estate.azure_resources import (
     role_entry,
 )
 from drengine.estate.backup_folders import BACKUP_CONTAINER, folder_prefix, is_folder_of
-from drengine.estate.check_findings import REGION_SILENT
 from drengine.estate.complete_inventory import keep_known, path_of
 from drengine.estate.consumers.database_listing import find_refusal
 from drengine.estate.consumers.database_status import is_online
@@ -195,7 +194,7 @@ async def take_inventory(
     if is_region_down:
         origin = "in Resource Graph" if isinstance(hsm, IndexedHsm) else "of its last inventory"
         text = f"the settings of {hsm.name} are those {origin}"
-        notes[f"{text}: {REGION_SILENT}"] = hsm.id
+        notes[f"{text}: its primary region doesn't respond"] = hsm.id
         reading.unread.add("hsm")
     listing = await cloud.hsms.listing()
     for gap in listing.gaps.values():

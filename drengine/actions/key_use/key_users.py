@@ -19,7 +19,7 @@ from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import is_among, is_same_id, part_of_id
 from drengine.common.errors import AzureError, NoResponse
 from drengine.common.gather import each, gather, read_subscriptions
-from drengine.engine.state.tasks import HSM_ADMINISTRATOR, JobKind, ManualTask
+from drengine.engine.state.tasks import HSM_ADMINISTRATOR, JobKind, ManualTask, task_key
 from drengine.estate.azure_resources import Consumer, Instance, RoleAssignment
 from drengine.estate.consumers.gaps import find_gap_remedy, principal_of
 from drengine.estate.consumers.key_users import (
@@ -259,6 +259,7 @@ def gap_task(gap: str, subject: str = "") -> ManualTask:
         HSM_ADMINISTRATOR,
         text,
         job=JobKind.SEARCH,
+        gap=task_key(gap),
     )
     remedy = find_gap_remedy(gap)
     if remedy is None:
@@ -287,7 +288,8 @@ def region_gap_task(region: str, subject: str = "") -> ManualTask:
         f"when {region} is back, repeat the follow-up run to finish the search for consumers."
         f" {describe_region_gap(region)}, so check your own records for any that lack their key"
     )
-    return replace(gap_task("", subject), text=text)
+    gap = task_key(describe_region_gap(region))
+    return replace(gap_task("", subject), text=text, gap=gap, region=region)
 
 
 def instances_path(subscription: str) -> str:

@@ -22,6 +22,7 @@ from drengine.ceremony.crypto.shamir import (
 )
 from drengine.ceremony.documents.domain import WRAPPED_KEY_ID, SealedPart, write_restore_blob
 from drengine.common.errors import (
+    MOVE_CERTIFICATE,
     CeremonyError,
     DomainError,
     InputFileError,
@@ -66,6 +67,7 @@ def open_share(
                 f"(x5t#S256 {thumbprint_of(certificate)})",
                 hint="Give the certificate that belongs to this key with --cert, or none at "
                 "all: then the key is tried on every share of the domain.",
+                hint_without_option=MOVE_CERTIFICATE,
             )
         x5t_256 = listed_thumbprint(certificate, domain.custodians) or thumbprint_of(certificate)
     for sealed in domain.shares:

@@ -192,6 +192,7 @@ def check_request(request: CeremonyRequest) -> None:
                 f"the combiner {request.combiner!r} is one of the custodians "
                 f"({custodian.x5t_256}); no one can be both",
                 hint="Let someone else combine.",
+                certificates=(custodian.x5t_256,),
             )
     _check_witnesses(request)
     if not request.opened_ms < request.expires_ms <= request.opened_ms + MAX_VALID_MS:
@@ -209,6 +210,7 @@ def _check_distinct(custodians: Sequence[InvitedCustodian]) -> None:
                     f"{later.x5t_256} ({later.name!r})",
                     hint="Each custodian must be listed once: correct the register and open a new "
                     "ceremony.",
+                    certificates=(earlier.x5t_256, later.x5t_256),
                 )
 
 
@@ -243,6 +245,7 @@ def _check_witnesses(request: CeremonyRequest) -> None:
         raise CeremonyError(
             f"a witness is also combiner or custodian{who}, or is named twice; no one can be both",
             hint="Name someone else with --witness.",
+            certificates=tuple(custodian.x5t_256 for custodian in witnessing_custodians),
         )
 
 

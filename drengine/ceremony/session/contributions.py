@@ -284,7 +284,7 @@ def _format_for_screen(draft: DraftEntry) -> str:
     if draft.kind == "dropped":
         return f"{draft.actor} took out the contribution of {body['custodian']}: {text}"
     if text:
-        return f"{draft.actor}: {text}"
+        return str(text) if draft.actor == TOOL else f"{draft.actor}: {text}"
     if draft.kind == "opened":
         return draft.actor
     return f"{draft.actor} {draft.kind}"

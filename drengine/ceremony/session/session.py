@@ -11,7 +11,7 @@ import secrets
 import signal
 import socket
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -173,7 +173,7 @@ def _check_new_request(request: CeremonyRequest, register: CustodianRegister, no
             hint="Names and texts have 240 visible characters at most: change what is named.",
         ) from None
     except CeremonyError as error:
-        files_hint = _register_files_hint(error.message, request, register, now_ms)
+        files_hint = _register_files_hint(error.certificates, register, now_ms)
         raise type(error)(
             f"opening a ceremony: {error.message}; nothing was opened",
             hint=f"{error.hint}{files_hint}",
@@ -181,18 +181,11 @@ def _check_new_request(request: CeremonyRequest, register: CustodianRegister, no
 
 
 def _register_files_hint(
-    message: str, request: CeremonyRequest, register: CustodianRegister, now_ms: int
+    certificates: Sequence[str], register: CustodianRegister, now_ms: int
 ) -> str:
-    """Return a hint that lists the register's files for the certificates named in `message`."""
-    histories = {
-        custodian.x5t_256: register.history(custodian.x5t_256, now_ms)
-        for custodian in request.custodians
-    }
-    files = [
-        f"{x5t}: {history.files}"
-        for x5t, history in histories.items()
-        if history.accepted and x5t in message
-    ]
+    """Return a hint that lists the register's files for these certificates."""
+    histories = {x5t: register.history(x5t, now_ms) for x5t in certificates}
+    files = [f"{x5t}: {history.files}" for x5t, history in histories.items() if history.accepted]
     return f" In the register: {'; '.join(files)}." if files else ""
 
 

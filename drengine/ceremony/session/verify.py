@@ -201,7 +201,7 @@ def _verify_entries(transcript: Transcript) -> VerifiedTranscript:
         attestations=tuple(attestations),
         signed=tuple(signed),
         unsigned=tuple(unsigned),
-        remarks=_add_reported_gaps(_list_deviations(entries), attestations),
+        remarks=(*_list_deviations(entries), *_list_reported_gaps(entries, attestations)),
         refused=_list_refusals(entries),
         dropped=_list_dropped(entries),
         channel=str(entries[0].body.get("channel", "")),
@@ -449,23 +449,22 @@ def _list_deviations(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:
     )
 
 
-def _add_reported_gaps(
-    remarks: Sequence[str], attestations: Sequence[Attestation]
-) -> tuple[str, ...]:
-    """Return `remarks`, with one added for each custodian's report of missing protections.
+def _list_reported_gaps(
+    entries: Sequence[TranscriptEntry], attestations: Sequence[Attestation]
+) -> list[str]:
+    """Return a remark for each custodian's report of missing protections.
 
-    A report that is already among the remarks isn't repeated. Older releases of the combiner don't
-    write them to the transcript.
+    A report that the transcript has as a deviation isn't repeated. Older releases of the combiner
+    don't write them there.
     """
-    added_remarks = []
-    for attestation in attestations:
-        statement = attestation.statement
-        if not statement.gaps:
-            continue
-        text = f"the machine of {statement.custodian} reported: {statement.gaps}"
-        if not any(text in remark for remark in remarks):
-            added_remarks.append(text)
-    return (*remarks, *added_remarks)
+    noted = {entry.body["text"] for entry in entries if entry.kind == "deviation"}
+    statements = (attestation.statement for attestation in attestations)
+    reports = (
+        f"the machine of {statement.custodian} reported: {statement.gaps}"
+        for statement in statements
+        if statement.gaps
+    )
+    return [report for report in reports if report not in noted]
 
 
 def _list_dropped(entries: Sequence[TranscriptEntry]) -> tuple[str, ...]:

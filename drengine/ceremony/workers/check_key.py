@@ -10,7 +10,7 @@ from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import open_key_file
 from drengine.ceremony.workers.messages import KeySource, read_order
-from drengine.common.errors import ShareError
+from drengine.common.errors import MOVE_CERTIFICATE, ShareError
 
 
 def main() -> NoReturn:
@@ -25,6 +25,7 @@ def find_custodian(source: KeySource, domain_file: bytes) -> str:
         raise ShareError(
             f"{key.path}: the private key does not belong to its certificate",
             hint="Give the certificate that belongs to this key with --cert.",
+            hint_without_option=MOVE_CERTIFICATE,
         )
     if not domain_file:
         return ""

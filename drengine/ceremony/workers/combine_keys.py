@@ -93,7 +93,11 @@ def _open_shares(domain: SecurityDomain, keys: list[CustodianKey]) -> list[Shami
         try:
             share = recover.open_share(domain, key.certificate, SoftwareKey(key.private_key))
         except ShareError as error:
-            raise ShareError(f"{key.path}: {error.message}", hint=error.hint) from None
+            raise ShareError(
+                f"{key.path}: {error.message}",
+                hint=error.hint,
+                hint_without_option=error.hint_without_option,
+            ) from None
         if share.holder in key_by_holder:
             raise QuorumError(
                 f"{key_by_holder[share.holder].path} and {key.path} are keys of the same "

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from drengine.ceremony.crypto.certificates import load_certificate
-from drengine.ceremony.workers.messages import OR_ACCEPT, OR_ACCEPT_COMMENT, KeySource
-from drengine.common.errors import CeremonyError, InputFileError, ShareError
+from drengine.ceremony.workers.messages import KeySource
+from drengine.common.errors import MOVE_CERTIFICATE, CeremonyError, InputFileError, ShareError
 from drengine.common.files import read_file, read_up_to
 from drengine.common.keyfiles.private_keys import (
     KeyRefused,
@@ -162,26 +162,29 @@ def _require_private(source: KeySource, status: os.stat_result, exposed: Exposur
     if IS_WINDOWS:
         if exposed and not is_on_fat:
             problem = f"others on this machine may read the key ({exposed.reason})"
-            raise _exposed_error(path, problem, hint=exposed.remedy)
+            raise _exposed_error(path, problem, remedy=exposed.remedy, option="")
         return
     if status.st_uid != os.geteuid():
         raise _exposed_error(
             path,
             f"the key file belongs to user {status.st_uid}, not to user {os.geteuid()} "
             "who runs this",
-            hint=f"Take a copy of your own{OR_ACCEPT}.",
+            remedy="Take a copy of your own.",
         )
     mode = stat.S_IMODE(status.st_mode)
     if mode & 0o077 and not is_on_fat:
         raise _exposed_error(
             path,
             f"its mode is {mode:04o}, so others on this machine may read the key",
-            hint=command("chmod 600 {}", path) + OR_ACCEPT_COMMENT,
+            remedy=command("chmod 600 {}", path),
+            option="   # or add --accept-open-permissions where the medium knows no modes",
         )
 
 
-def _exposed_error(path: Path, problem: str, *, hint: str) -> ShareError:
-    error = ShareError(f"{path}: {problem}", hint=hint)
+def _exposed_error(
+    path: Path, problem: str, *, remedy: str, option: str = " Or add --accept-open-permissions."
+) -> ShareError:
+    error = ShareError(f"{path}: {problem}", hint=remedy + option, hint_without_option=remedy)
     error.exposed_file = str(path)
     return error
 
@@ -227,7 +230,7 @@ def _open_key(source: KeySource) -> tuple[OpenedKey, tuple[int, int], Exposure |
         raise _exposed_error(
             source.path,
             f"the key isn't encrypted, and {exposed.reason}",
-            hint=f"Mount the drive with umask=077{OR_ACCEPT}.",
+            remedy="Mount the drive with umask=077.",
         )
     return opened, identity, exposed
 
@@ -262,4 +265,5 @@ def _read_certificate(key_path: Path, path: Path) -> Certificate:
             f"{key_path}: its certificate {path} is refused: {error.message}",
             hint="Give the right certificate with --cert, or move this one away: without one, "
             "the key is tried on every share.",
+            hint_without_option=MOVE_CERTIFICATE,
         ) from None

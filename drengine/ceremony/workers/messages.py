@@ -27,15 +27,6 @@ _ERRORS_BY_NAME: Final[dict[str, type[errors.DrError]]] = {
     )
 }
 
-OR_ACCEPT: Final = ", or add --accept-open-permissions"
-OR_ACCEPT_COMMENT: Final = "   # or add --accept-open-permissions where the medium knows no modes"
-"""How the advice on a key file that isn't private ends, as a sentence and after a command."""
-
-
-def without_accept_option(hint: str) -> str:
-    """Return the advice on a key file for a command that lacks --accept-open-permissions."""
-    return hint.replace(OR_ACCEPT, "").replace(OR_ACCEPT_COMMENT, "")
-
 
 @dataclass(frozen=True, slots=True)
 class KeySource:
@@ -217,6 +208,7 @@ def read_result(data: bytes) -> dict[str, Any]:
         if isinstance(error, errors.ShareError):
             error.locked_file = refusal.get("locked_file", "")
             error.exposed_file = refusal.get("exposed_file", "")
+            error.hint_without_option = refusal.get("hint_without_option")
         raise error
     return response
 
@@ -227,4 +219,5 @@ def write_refusal(error: errors.DrError) -> bytes:
     if isinstance(error, errors.ShareError):
         refusal["locked_file"] = error.locked_file
         refusal["exposed_file"] = error.exposed_file
+        refusal["hint_without_option"] = error.hint_without_option or ""
     return json.dumps({"error": refusal}).encode("ascii")

@@ -217,5 +217,7 @@ def _custodian_line(custodian: CustodianStatus) -> str:
         else ""
     )
     # A kit's export omits the proofs that no longer count.
-    standing = custodian.standing.replace("never proved", "no proof in this register")
+    standing = {"never proved": "no proof in this register"}.get(
+        custodian.standing, custodian.standing
+    )
     return f"{symbol} {custodian.name or custodian.x5t_256}: {standing}{age}{details}"

@@ -268,7 +268,7 @@ def _format_outcome(outcome: InitOutcome) -> Iterator[str]:
         format_count(counts[key], noun) for key, noun in nouns.items() if counts.get(key)
     )
     rows = {
-        "HSM": f"{hsm_name(config['hsm'])}: {contents}".removesuffix(": "),
+        "HSM": ": ".join(filter(None, (hsm_name(config["hsm"]), contents))),
         "Standby": config.get("standby"),
         "Backups": config["container_url"],
         "Identity": config.get("storage_identity", "").rpartition("/")[2],

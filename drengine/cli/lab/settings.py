@@ -45,7 +45,7 @@ def parse_settings(pairs: tuple[str, ...]) -> dict[str, Any] | None:
     Raises:
         InputError: a setting is unknown, or can't have that value.
     """
-    from drengine.lab.settings import find_setting_error  # noqa: PLC0415 - only where settings are given
+    from drengine.lab.settings import find_setting_error, is_number_setting  # noqa: PLC0415 - only where settings are given
 
     settings: dict[str, Any] = {}
     for name, text in named_values("--set", pairs).items():
@@ -55,7 +55,7 @@ def parse_settings(pairs: tuple[str, ...]) -> dict[str, Any] | None:
                 settings[name] = json.loads(text)
         if problem := find_setting_error(name, settings[name]):
             hint = "'drengine explain lab' lists the settings."
-            if problem.startswith("expected a number") and name != "rough":
+            if is_number_setting(name) and name != "rough":
                 hint = f"Give a duration in seconds, such as 900 for 15 minutes. {hint}"
             raise InputError(f"--set {name}={text}: {problem}", hint=hint)
     return settings or None

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum
+from functools import cached_property
 from typing import Any, Final
 
 from drengine.common.canonical_json import canonical, sha256_hex
@@ -80,7 +81,7 @@ class JobKind(StrEnum):
     CODE = "code"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ManualTask:
     """Something that a run leaves for a person to do.
 
@@ -101,6 +102,8 @@ class ManualTask:
         switch_inputs: with the kind `LATE_SWITCH`, the inputs of the `sqlmi-repoint` run to start.
         instructions: the SHA-256 of the stored file that the command prints; empty for other tasks.
         job: a `JobKind`; empty if its other members say what it belongs to, or it stands alone.
+        gap: for a task about an unchecked scope, the `task_key` of that scope's sentence.
+        region: the lost region whose return such a task waits for.
     """
 
     id: str
@@ -116,6 +119,8 @@ class ManualTask:
     switch_inputs: Mapping[str, str] = field(default_factory=dict, hash=False)
     instructions: str = ""
     job: str = field(default="", compare=False)
+    gap: str = field(default="", compare=False)
+    region: str = field(default="", compare=False)
 
     @property
     def is_missing_item(self) -> bool:
@@ -147,7 +152,7 @@ class ManualTask:
         """The part of the sentence before the command."""
         return f"{self.summary}{self.lead_in}:" if self.command else self.summary
 
-    @property
+    @cached_property
     def sentence(self) -> str:
         """The whole task as `WORK_LEFT` has it. A stored record is found by this sentence."""
         return f"{self.description} {self.command}" if self.command else self.description

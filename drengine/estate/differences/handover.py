@@ -28,6 +28,7 @@ from drengine.estate.differences.inventory_losses import (
 from drengine.estate.differences.keys import compare_keys, why_unusable
 from drengine.estate.differences.records import Kind
 from drengine.estate.differences.roles import Role, compare_roles
+from drengine.estate.earlier_findings import NEW_CREATION_TIME
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.estate.inventory import Inventory, LostEntry, objects_in
 
@@ -165,7 +166,7 @@ def describe_differences(inventory: Inventory) -> Iterator[Loss]:
         if kind == Kind.KEY_USABLE_AGAIN:
             usable_again[batch, former].append(resource.removeprefix(_USABLE))
         elif kind == Kind.CREATION_TIME:
-            text = f"{hsm} has a new creation time, {resource}, so it may have been rebuilt"
+            text = f"{hsm} {NEW_CREATION_TIME.format(resource)} so it may have been rebuilt"
             advice = "Find out who created it, and which backup was restored."
             yield Loss(f"lost-{kind}", "created", text, advice, batch)
         elif kind in HANDOVER_KINDS:

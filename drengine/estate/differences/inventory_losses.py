@@ -29,6 +29,7 @@ from drengine.estate.differences.estate import compare_estate, compare_hsm, name
 from drengine.estate.differences.keys import VersionId, compare_keys, why_unusable
 from drengine.estate.differences.records import Comparison, Difference, Kind, Topic, Unknown
 from drengine.estate.differences.roles import Role
+from drengine.estate.earlier_findings import LACKS_OPERATIONS, list_removed_operations
 from drengine.estate.hsm.lineage import LINEAGE, Since, lineage_of
 from drengine.estate.hsm.roles import DAILY_JOB, WITHOUT_KEY_USE
 from drengine.estate.inventory import (
@@ -41,7 +42,6 @@ from drengine.estate.inventory import (
 )
 
 OTHER_MATERIAL: Final = "has another public key"
-LACKS_OPERATIONS: Final = "doesn't allow "
 """The start of the state of a version that has lost operations. Their names follow."""
 
 SQL_OPERATIONS: Final = frozenset({"unwrapKey", "wrapKey"})
@@ -363,7 +363,7 @@ def _why_lost(
     if why == EXPIRED and not last_state:
         return ""  # old versions expire all the time
     if "key_ops" not in present or not present["kty"]:  # its operations weren't read
-        return last_state if last_state.startswith(LACKS_OPERATIONS) else ""
+        return last_state if list_removed_operations(last_state) else ""
     needed = set(recorded.get("key_ops") or ())
     if any(consumer.is_instance for consumer in linked_by):
         needed |= SQL_OPERATIONS

@@ -200,3 +200,13 @@ def lacks_retention(comparison: Mapping[str, Any]) -> bool:
     if UNRECORDED in comparison:
         return "retention" in comparison[UNRECORDED]
     return any("retention" in str(sentence) for sentence in comparison.get("not_checked") or ())
+
+
+def is_about_gap(task: ManualTask, gap: str) -> bool:
+    """Return whether a task is about an unchecked scope. Up to 0.7.0, only its text shows that."""
+    return task.gap == task_key(gap) if task.gap else gap in task.text
+
+
+def waits_for_region(task: ManualTask, region: str) -> bool:
+    """Return whether a search waits for a lost region. Up to 0.7.0, only its text shows that."""
+    return task.region == region if task.gap else f"when {region} is back" in task.text

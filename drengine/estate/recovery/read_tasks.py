@@ -72,7 +72,7 @@ def _with_unique_ids(tasks: Iterable[ManualTask]) -> list[ManualTask]:
 def find_task(tasks: Iterable[ManualTask], sentence: str) -> ManualTask:
     """Return the record of a task that a template or an evidence file has as a sentence."""
     for task in tasks:
-        if task.text in sentence and task.sentence == sentence:  # the first test is much faster
+        if task.sentence == sentence:
             return task
     return read_sentence(sentence)
 

@@ -398,17 +398,18 @@ def database_criteria(
     Parameters:
         has_none: the HSM is known to protect no database.
     """
-    online_statement = "Every database is Online again"
+    subject = "Every database"
     exceptions = ""
     if lost := secondaries_to_reseed(proofs):
-        online_statement = f"Every {_PRIMARY} is Online again"
+        subject = f"Every {_PRIMARY}"
         exceptions = f"; lost copies in a secondary: {first_names(lost)}"
+    online_statement = f"{subject} is Online again"
     if unproved := why_not_proved(proofs):
         return _unproved_database_criteria(online_statement, *unproved)
 
     databases = databases_of(proofs)
     if dropped := _dropped_databases(proofs):
-        online_statement = online_statement.replace(" is ", " that the plan found is ")
+        online_statement = f"{subject} that the plan found is Online again"
         exceptions += f"; gone before, as two people confirm: {first_names(dropped)}"
     if not_awaited := [str(database) for database in databases_not_awaited(proofs)]:
         online_statement += ", except those that were restoring or offline"

@@ -306,8 +306,11 @@ def _actors_and_irreversibility(step: DescribedStep) -> tuple[str, str]:
     """
     child_steps = [path[-1] for path in step.child.paths()] if step.child else []
     # A step of the kind `work` only lists manual tasks.
-    people = [step.who, *(child.who for child in child_steps if child.kind != "work")]
-    who = ", ".join(dict.fromkeys(filter(None, people))).replace(" (1 approval)", "")
+    people = [
+        step.who_in_brief,
+        *(child.who_in_brief for child in child_steps if child.kind != "work"),
+    ]
+    who = ", ".join(dict.fromkeys(filter(None, people)))
     if step.irreversible and step.irreversible.when:
         return who, f"if {step.irreversible.when}"
     if step.irreversible:

@@ -234,7 +234,10 @@ def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> Re
         return job.not_run(production.hsm, why, "Check again after the recovery.")
     job.reporter.notice(f"Backing up and checking {production.hsm}; this takes a few minutes.")
     check = job.check(kit, production)
-    todo = [findings.with_kit_remedy(kit, finding) for finding in check.todo]
+    todo = [
+        findings.with_kit_remedy(kit, finding, check.subjects.get(finding.message, ""))
+        for finding in check.todo
+    ]
     remarks = list(check.known)
     # Only if the runbook got as far as recording the resources, and the kit is in blob storage.
     if check.protected and is_container(kit.address):

@@ -23,7 +23,6 @@ from drengine.host.runbooks.library import Document
 from drengine.host.sign_in import SignIn
 from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.kit import Kit
-from drengine.kit.runbooks import USE_SHIPPED
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.decisions.control import cancel_run
 from drengine.runs.decisions.submit import ActingPerson
@@ -82,7 +81,8 @@ class CheckJob:
         try:
             return self._plan_and_drive(with_kit(kit, request))
         except InputError as error:
-            error.hint = error.hint.removesuffix(USE_SHIPPED).strip()  # `check` has no such option
+            if error.hint_without_option is not None:  # `check` has no --shipped-runbook
+                error.hint = error.hint_without_option
             return self.back_up(_backup_inputs(kit, production), error)
         except DrError as error:
             return self.not_run(production.hsm, error.message, error.hint)

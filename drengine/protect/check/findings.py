@@ -69,12 +69,16 @@ _MOVE_DATABASE: Final = (
 )
 
 
-def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
+def with_kit_remedy(kit: Kit, todo: Todo, subject: str = "") -> Todo:
     """Return a finding of the runbook with a remedy for an estate that has a kit.
 
     The runbook knows only its inputs, so its own remedies don't mention the kit.
 
     If the kit has no custodians at all, a finding about custodians also becomes a blocking one.
+
+    Parameters:
+        subject: the finding's entry in `ReadinessCheck.subjects`. For a missing quorum, that is the
+            count; for a custodian, their standing and any name.
     """
     if todo.rule == PROOF.rule:
         return replace(todo, advice=_RENEW_PROOF)
@@ -86,15 +90,15 @@ def with_kit_remedy(kit: Kit, todo: Todo) -> Todo:
             todo, message="no quorum can be reached: no custodian has joined", stops=True
         )
     lapsed = lapsed_custodians(kit)
-    if todo.stops and Lapse.UNVERIFIED in lapsed.values():  # their keys may still work
-        todo = replace(todo, message=todo.message.replace("can be reached", "is confirmed"))
+    if todo.stops and subject and Lapse.UNVERIFIED in lapsed.values():  # their keys may still work
+        todo = replace(todo, message=f"no quorum is confirmed: {subject}")
     if todo.stops:
         advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"
-    elif todo.message.endswith("not enrolled"):
+    elif subject == "not enrolled":
         advice = ". ".join([*enrolment_advice(kit.content), advice])
     # The runbook gets no proof of these custodians, and can't know why.
     for enrolment, lapse in lapsed.items():
-        if todo.message == f"{enrolment.name}: never proved":
+        if subject == f"never proved {enrolment.name}":
             text = f"{enrolment.name} doesn't count for a quorum since a change of key or machine"
             advice = (
                 f"The custodian runs '{_JOIN}', and reads any new code to an owner, who runs"

@@ -520,7 +520,7 @@ def _warn_of_unused_roles(setup: Setup, kit: Kit, people: People) -> None:
     used_roles = known_roles(gates_of(kit))
     for person in people.register.people:
         for role in sorted(set(person.roles) - set(used_roles)):
-            suggestion = did_you_mean(role, used_roles).partition(" (")[0]
+            suggestion = did_you_mean(role, used_roles, most_listed=0)
             setup.warn(f"No gate uses the role {quote_text(role)} of {person.name}{suggestion}")
 
 

@@ -93,7 +93,7 @@ def _is_finding(row: LossForecast) -> bool:
 def forecast_findings(table: Forecast) -> Iterator[Todo]:
     """Yield a finding for each loss whose recovery fails, or is slower than its objective."""
     for row in table.losses:
-        advice = f"{row.best_change.rstrip('.')}. {_DETAILS}".removeprefix(". ")
+        advice = ". ".join(filter(None, (row.best_change.rstrip("."), _DETAILS)))
         if _is_finding(row):
             rule = f"{RECOVERY_OPTION_RULE}{row.loss.replace(' ', '-')}"
             way = f" {row.way or 'recovery'}" if row.state == BLOCKED else ""

@@ -13,7 +13,7 @@ from drengine.common.azure_ids import is_among, part_of_id
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import Instance, KeyVersion, RoleAssignment
 from drengine.estate.consumers.key_users import KeyUsers
-from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
 from drengine.estate.consumers.named_servers import list_server_keys
 from drengine.estate.differences.inventory_losses import version_id
 from drengine.estate.differences.keys import why_unusable
@@ -95,6 +95,11 @@ def _only_indexed(users: KeyUsers, written_off: Sequence[str]) -> Iterator[Insta
             yield instance
 
 
+def name_user(resource_type: str, name: str) -> str:
+    """Return the `KeyInUse.user` of a resource."""
+    return f"{kind_of(resource_type).singular} {name}"
+
+
 def keys_in_use(
     users: KeyUsers, inventory: Inventory, written_off: Sequence[str] = ()
 ) -> list[KeyInUse]:
@@ -108,13 +113,13 @@ def keys_in_use(
         written_off: instances to leave out, because the user has confirmed them as lost.
     """
     protector_keys = [
-        KeyInUse.of(f"SQL managed instance {instance.name}", uri, is_protector=True)
+        KeyInUse.of(name_user(MANAGED_INSTANCE, instance.name), uri, is_protector=True)
         for instance, uri in _instances_with_protector(users, inventory)
         if is_on_host(uri, users.host) and not is_among(instance.id, written_off)
     ]
     consumer_keys = [
         KeyInUse.of(
-            f"{kind_of(consumer.type).singular} {consumer.name}",
+            name_user(consumer.type, consumer.name),
             consumer.used_uri or consumer.key_uri,
         )
         for consumer in users.consumers

@@ -94,9 +94,7 @@ def role_in_words(role: str) -> str:
 def text_in_words(text: str, runbook: Runbook) -> str:
     """Return a text with a placeholder such as <target_hsm> for each expression."""
     return "".join(
-        part
-        if isinstance(part, str)
-        else f"<{_value_in_words(part, runbook).removeprefix('input ')}>"
+        part if isinstance(part, str) else f"<{_value_in_words(part, runbook, input_word='')}>"
         for part in parse_template(text)
     )
 
@@ -205,18 +203,24 @@ def _meaning_key(node: Node, runbook: Runbook) -> str:
     return f"{source} {'.'.join(map(str, path))}".rstrip()
 
 
-def _value_in_words(node: Node, runbook: Runbook) -> str:
-    """Return a noun phrase for an expression, such as "the host name of input container_url"."""
+def _value_in_words(node: Node, runbook: Runbook, input_word: str = "input ") -> str:
+    """Return a noun phrase for an expression, such as "the host name of input container_url".
+
+    Parameters:
+        input_word: what precedes an input's name at the beginning of the phrase.
+    """
     match without_normalising(node):
         case Literal(value):
             return f"'{value}'" if isinstance(value, str) else str(value).lower()
         case Reference(["steps", name, "outputs", *path]):
             return f"the {' '.join(map(str, path)) or 'output'} from step {name}"
         case Reference([root, *path]):
-            owner = "input" if root == "inputs" else f"the {root}'s"
-            return _LISTS.get(_meaning_key(node, runbook), f"{owner} {'.'.join(map(str, path))}")
+            owner = input_word if root == "inputs" else f"the {root}'s "
+            return _LISTS.get(_meaning_key(node, runbook), f"{owner}{'.'.join(map(str, path))}")
         case Call(name, arguments) if name != "contains":
             values = [_value_in_words(argument, runbook) for argument in arguments]
+            if name not in ("len", "host"):  # the phrase begins with its first argument
+                values[0] = _value_in_words(arguments[0], runbook, input_word)
             is_list = _meaning_key(arguments[0], runbook) in _LISTS
             return {
                 "len": f"the {'number' if is_list else 'length'} of {values[0]}",

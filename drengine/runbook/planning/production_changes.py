@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from drengine.common.earlier_wordings import NO_RETURN, REVERSIBLE
 from drengine.runbook.loading.extension_gates import with_children
 from drengine.runbook.types.catalogue import Catalogue
 from drengine.runbook.types.plan_summary import PlanSummary
@@ -17,9 +18,6 @@ PRODUCTION: Final = "production"
 `by_gate` has the changes of each such gate that doesn't approve them all. Plans of released
 versions lack it, so their questions, and the approvals of them, stay the same.
 """
-
-_NO_RETURN: Final = " This is a point of no return. "
-_REVERSIBLE: Final = " A failback reverses this. "
 
 
 def production_change(step: Step, catalogue: Catalogue) -> str:
@@ -86,13 +84,4 @@ def question_at(gate: Sequence[str], ask: str, summary: PlanSummary, *, is_lab: 
     if not changes:
         return ask
     warning = _format_warning(changes, is_lab=is_lab)
-    return f"{warning}{_REVERSIBLE if production.get('is_reversible') else _NO_RETURN}{ask}"
-
-
-def question_first(ask: str) -> str:
-    """Move the warning that `question_at` put before a gate's question to the end.
-
-    This is for a line whose end may be cut off. A question without a warning is unchanged.
-    """
-    warning, separator, question = ask.partition(_REVERSIBLE if _REVERSIBLE in ask else _NO_RETURN)
-    return f"{question} {warning}{separator}".rstrip() if separator else ask
+    return f"{warning}{REVERSIBLE if production.get('is_reversible') else NO_RETURN}{ask}"

@@ -114,7 +114,7 @@ def open_session(
 
     def listen(kind: str, text: str) -> None:
         if kind in ("deviation", "warning", "dropped"):
-            kit.reporter.warning(f"⚠ {text.removeprefix('drengine: ')}")
+            kit.reporter.warning(f"⚠ {text}")
 
     folder = _sessions_folder(mailbox, need) / f"{request.opened_ms}-{secrets.token_hex(2)}"
     prepare_folder(folder)

@@ -18,7 +18,8 @@ from drengine.engine.run_state import read_state
 from drengine.engine.state.run import RunState, RunStatus
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.access.left_out import LeftOut
-from drengine.estate.check_findings import PROTECTION, WHILE_DOWN, Todo, as_stored
+from drengine.estate.check_findings import PROTECTION, Todo, as_stored
+from drengine.estate.earlier_findings import WHILE_DOWN
 from drengine.estate.hsm.production import SuccessionKind
 from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.purpose import (

@@ -51,7 +51,7 @@ def group_finding(loss: Loss) -> Acceptable:
     principal = loss.id.removeprefix("role-")
     return replace(
         loss_finding(loss),
-        message=f"{loss.message.partition(';')[0]}, and it has access through a group",
+        message=f"{loss.message}, but is stated to exist",
         id=f"group-{principal}",
         key=f"group-role {loss.id} {loss.batch}",
     )

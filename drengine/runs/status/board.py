@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from drengine.common.earlier_wordings import question_first
 from drengine.common.ids import RunId
 from drengine.common.text import spell_ms
 from drengine.common.traits import Trait
@@ -30,7 +31,6 @@ from drengine.engine.state.run import StepStatus as S
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.recovery.read_tasks import tasks_of_step
 from drengine.estate.recovery.rows import Health
-from drengine.runbook.planning.production_changes import question_first
 from drengine.runbook.types.runbook import Step, StepKind
 from drengine.runs.status.command_prefix import format_task
 from drengine.runs.status.notices import (

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from drengine.common.errors import NotCopied, Waiting
 from drengine.common.ids import RunId
 from drengine.common.text import clock_ms, spell_ms
-from drengine.engine.core.retry import current_outage, resume_hint
+from drengine.engine.core.retry import current_outage
 from drengine.engine.state.notes import NOTED
 from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
@@ -25,6 +25,7 @@ from drengine.engine.state.run import (
 )
 from drengine.runs.status.notices import blocking_findings, left_out_text, note_text, undone_text
 from drengine.runs.status.present import describe_changes
+from drengine.runs.status.remedies import hint_without_resume
 from drengine.runs.status.view import RunView, step_name
 
 _WORDS: Final[Mapping[R, tuple[str, str]]] = {
@@ -109,6 +110,7 @@ class Event(NamedTuple):
     Attributes:
         name: the step, or the run, that the record is about.
         next_poll: the end of `text` that says until when the step is polled.
+        head: the beginning of `text`, before its detail.
     """
 
     at_ms: int
@@ -116,6 +118,7 @@ class Event(NamedTuple):
     name: str
     text: str
     next_poll: str = ""
+    head: str = ""
 
 
 class _ShownError(NamedTuple):
@@ -176,8 +179,9 @@ class Events:
         next_poll = (
             self._format_next_poll(state, step, record) if record.type is R.PROBE_BUSY else ""
         )
-        text = f"{word}{elapsed}{_format_detail(state, record)}{next_poll}"
-        return Event(record.at_ms, symbol, step_name(record.run, step), text, next_poll)
+        head = f"{word}{elapsed}"
+        text = f"{head}{_format_detail(state, record)}{next_poll}"
+        return Event(record.at_ms, symbol, step_name(record.run, step), text, next_poll, head)
 
     def _is_new(self, record: Record, step: str, *, is_in_outage: bool) -> bool:
         """Return whether to show a record, and if so, remember its time and reason.
@@ -270,11 +274,11 @@ def condense_event(view: RunView, record: Record, event: Event) -> Event | None:
     text = event.text
     runbook = view.runbook(state)
     if runbook and runbook.step(step.id).optional and not state.rolling_back:
-        text = text.partition(f" {resume_hint(record.run)}")[0]  # the run continues without it
-    if runbook and runbook.step(step.id).is_optional_command and not state.rolling_back:
-        if step.status.is_stuck:
+        is_command = runbook.step(step.id).is_optional_command
+        if is_command and step.status.is_stuck:
             return None  # no action is needed; if it is skipped, that event has the cause
-        text = text.removesuffix(event.next_poll)  # its own timeout ends sooner
+        next_poll = "" if is_command else event.next_poll  # a command's own timeout ends sooner
+        text = f"{event.head}{_format_detail(state, record, is_optional=True)}{next_poll}"
     if record.type in (R.GATE_REQUESTED, R.DELIVERY_REQUESTED):
         failed_checks = (f" ✗ {line}" for line in blocking_findings(record.body, with_rule=False))
         text = _WORDS[record.type][1] + "".join(failed_checks)
@@ -315,22 +319,22 @@ def _format_elapsed(state: RunState, step: str, record: Record) -> str:
     return f" after {spell_ms(record.at_ms - since_ms)}"
 
 
-def _format_failure(run: RunId, error: Mapping[str, Any]) -> str:
-    """Return ": MESSAGE. HINT" for an error; a retried error omits the hint to resume."""
+def _format_failure(run: RunId, error: Mapping[str, Any], *, is_optional: bool) -> str:
+    """Return ": MESSAGE. HINT" for an error; without the hint to resume if the run goes on."""
     message, hint = str(error["message"]), str(error.get("hint") or "")
-    if "patience_ms" in error:
-        hint = hint.removesuffix(resume_hint(run)).rstrip()
+    if is_optional or "patience_ms" in error:
+        hint = hint_without_resume(run, error)
     if not hint:
         return f": {message}"
     full_stop = "" if message.rstrip().endswith((".", "!", "?")) else "."
     return f": {message}{full_stop} {hint}"
 
 
-def _format_detail(state: RunState, record: Record) -> str:
+def _format_detail(state: RunState, record: Record, *, is_optional: bool = False) -> str:
     """Return the text that follows an event's word, including its separator; may be empty."""
     body: Mapping[str, Any] = record.body
     if error := body.get("error"):
-        return _format_failure(record.run, error)
+        return _format_failure(record.run, error, is_optional=is_optional)
     match record.type:
         case R.GATE_APPROVED | R.GATE_REJECTED:
             name = record.actor.removeprefix("approver:")

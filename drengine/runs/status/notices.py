@@ -115,9 +115,7 @@ def child_failure_lines(view: RunView) -> list[str]:
 def _further_advice(run: RunId, step: StepState) -> list[str]:
     """Return the lines of a step's hint that the run's next commands don't already show."""
     hint = str((step.error or {}).get("hint", ""))
-    if hint.startswith(resume_hint(run)):
-        return []
-    commands = commands_of_error(step.error or {})
+    commands = (resume_hint(run), *commands_of_error(step.error or {}))
     return [line for line in hint.splitlines() if line not in commands]
 
 

@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.common.canonical_json import JsonObject
+from drengine.common.ids import RunId
 from drengine.common.json_values import objects
 from drengine.common.shell import recorded_command
 from drengine.common.text import one_line
 from drengine.common.traits import Trait
+from drengine.driver.azure_failures import code_hint
 from drengine.engine.core.retry import current_outage, resume_hint
 from drengine.engine.state.read_traits import (
     commands_of_error,
@@ -21,7 +23,8 @@ from drengine.engine.state.read_traits import (
 )
 from drengine.engine.state.records import Record, RecordType
 from drengine.engine.state.run import RunState, StepState, StepStatus
-from drengine.estate.request_failures import TRY_AGAIN
+from drengine.estate.azure_error_codes import SERVICE_CODES
+from drengine.estate.request_failures import retry_hint
 from drengine.runs.status.view import RunView
 
 _WAITS: Final = (
@@ -29,6 +32,14 @@ _WAITS: Final = (
     *(RecordType.VERIFY_MISSED, RecordType.PROBE_BUSY),
 )
 _MAY_BE_WAITING: Final = (StepStatus.RUNNING, StepStatus.VERIFYING, StepStatus.IN_DOUBT)
+
+
+def hint_without_resume(run: RunId, error: JsonObject) -> str:
+    """Return a recorded error's hint, for a run that goes on: without the general one to resume."""
+    hint, code = str(error.get("hint") or ""), str(error.get("service_code"))
+    if code in SERVICE_CODES and hint == code_hint(run, code):
+        return SERVICE_CODES[code].remedy
+    return "" if hint == resume_hint(run) else hint
 
 
 def list_remedies(view: RunView, record: Record, *, with_hints: bool) -> Iterator[str]:
@@ -51,8 +62,8 @@ def list_remedies(view: RunView, record: Record, *, with_hints: bool) -> Iterato
         if _needs_remedy(view, state, step):
             error = step.error or {}
             commands = commands_of_error(error)
-            hint = str(error.get("hint", "")).removesuffix(resume_hint(state.run))
-            if with_hints and not hint.startswith(TRY_AGAIN):  # the run is still at work
+            hint = hint_without_resume(state.run, error)
+            if with_hints and hint != retry_hint(state.run):  # the run is still at work
                 yield from (f"→ {line}" for line in hint.splitlines() if line not in commands)
             yield from map(_format_command, commands)
 

@@ -112,7 +112,7 @@ class RunTrace:
         if step is not None and record.type is not R.NOTE:
             if step.status.is_waiting and self._open[key].waits_since_ms is None:
                 self._open[key].waits_since_ms = at_ms
-                self._open[key].waits_for = str(step.status).removeprefix("awaiting ")
+                self._open[key].waits_for = str(step.status).split()[-1]
             if _has_ended(step, is_undo=key[1]):
                 outputs += self._end_step(state, key, at_ms)
         return outputs

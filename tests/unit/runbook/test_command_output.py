@@ -6,14 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from drengine.common.earlier_wordings import without_output
 from drengine.common.secret import MASK, NOT_KEPT
 from drengine.engine.core.optional_commands import _format_cause
-from drengine.runbook.command_output import (
-    has_unmasked_secret,
-    mask_output,
-    read_declared_outputs,
-    without_output,
-)
+from drengine.runbook.command_output import has_unmasked_secret, mask_output, read_declared_outputs
 
 LONG = "Zq7" * 12
 

@@ -51,7 +51,7 @@ _MOST_ROWS, _COLUMNS = 30, 100
 _STYLE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _HEADLINE = re.compile(r" *(INCIDENT|DRILL|TABLETOP|REHEARSAL)\b")
 _DECISION = re.compile(
-    r"Start option \d|(Approve|Reject)\b.*\? \[|Type approve, reject|Type 1 or 2 to"
+    r"Start option |(Approve|Reject)\b.*\? \[|Type approve, reject|Type 1 or 2 to"
 )
 
 

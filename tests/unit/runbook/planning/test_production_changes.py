@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 from support.two_step_run import SPEC, WHERE, TwoStepRun
 
+from drengine.common.earlier_wordings import question_first
 from drengine.runbook.loading.loader import load_runbook
 from drengine.runbook.planning.planner import make_plan
 from drengine.runbook.planning.production_changes import (
     production_changes,
     production_warning,
     question_at,
-    question_first,
 )
 from drengine.runbook.types.catalogue import Catalogue
 from drengine.runbook.types.plan import PlanPart

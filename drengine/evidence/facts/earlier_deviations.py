@@ -1,0 +1,24 @@
+"""Read the deviations whose journals have only a sentence. The patterns match released words."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from drengine.common.earlier_wordings import without_tool_name
+
+_FAILED_READ: Final = re.compile(
+    r"(?:inventory|hand-back|users): (?P<effect>[^:]+): (?:[^:]+: \S+ answered 50[234]\b[^;]*"
+    r"|Azure didn't show all resources while \S+ was lost)"
+)
+
+
+def parse_outage_effect(warning: str) -> str:
+    """Return what a read that an outage has failed left open; empty for any other warning."""
+    match = _FAILED_READ.fullmatch(warning)
+    return match["effect"] if match else ""
+
+
+def quotes_remark(deviation: str, remark: str, longest: int) -> bool:
+    """Whether a deviation ends with a transcript's remark, or with a gate's short form of it."""
+    return deviation.endswith((f": {remark}", f": {without_tool_name(remark[:longest])}"))
