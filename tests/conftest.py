@@ -189,25 +189,6 @@ def _no_warning_was_printed() -> None:
     output.forget_reported()
 
 
-@pytest.fixture
-def asked_gates(monkeypatch: pytest.MonkeyPatch) -> Iterator[set[str]]:
-    """Yield `RUNBOOK/STEP` of the gates that ask in this process. None may hide a risk."""
-    from support.gate_risks import list_hidden_risks
-
-    from drengine.driver import request_gate
-
-    gates, requests, record_step = set(), [], request_gate.record_step
-
-    def record(active_run, record_type, step, body, *others):
-        gates.add(f"{active_run.runbook.name}/{step}")
-        requests.append(body)
-        return record_step(active_run, record_type, step, body, *others)
-
-    monkeypatch.setattr(request_gate, "record_step", record)
-    yield gates
-    assert [risk for body in requests for risk in list_hidden_risks(body)] == []
-
-
 @pytest.fixture(scope="session")
 def leaks() -> Path:
     """The file that names everything which wanted to leave this machine."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
+from support.gate_risks import assert_gates_show_risks
 
 from drengine.drills import drill
 from drengine.evidence.report import pdf
@@ -28,8 +29,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _no_gate_hides_a_risk(asked_gates: set[str]) -> None:
-    """Have each request that a situation plays rendered at a terminal."""
+def _no_gate_hides_a_risk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[None]:
+    """Render each request that a situation has left in its journals at a terminal."""
+    yield
+    assert_gates_show_risks(tmp_path, request.node.name)
 
 
 @pytest.fixture

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 
 from drengine.cli.decisions.request_text import render_request
 from drengine.common.azure_ids import GUID
 from drengine.common.cautions import Audience, select_cautions
+from drengine.engine.journal.sqlite import FILE_NAME, SqliteStore
 from drengine.engine.trust.approval import Asked
 from drengine.runs.decisions.offline import RequestFile
 from support.snapshots import PIPE, WIDE, screen_text
@@ -26,6 +29,30 @@ RISKS = {
     "a value without a signature": r"unsigned|not signed",
 }
 """A short wording may use other words than the full one, but must name the same kind of risk."""
+
+
+ASKED_IN: dict[str, str] = {}
+
+
+def assert_gates_show_risks(folder: Path, test: str) -> None:
+    """Check the requests in all journals below a folder. They must include the test's gates."""
+    requests = list(read_requests(folder))
+    hidden = [(gate, risk) for gate, body in requests for risk in list_hidden_risks(body)]
+    assert hidden == []
+    expected = {gate for gate, name in ASKED_IN.items() if name in test}
+    assert expected <= {gate for gate, _ in requests}
+
+
+def read_requests(folder: Path) -> Iterator[tuple[str, dict]]:
+    """Yield `RUNBOOK/STEP` and the body of each request in evidence and in state directories."""
+    journals = [path.read_bytes().splitlines() for path in folder.rglob("journals/*.jsonl")]
+    for database in folder.rglob(FILE_NAME):
+        with SqliteStore(database.parent, only_reads=True) as store:
+            journals += [list(store.lines(row.run)) for row in store.runs()]
+    for first, *lines in filter(None, journals):
+        for record in (json.loads(line) for line in lines if b'"gate.requested"' in line):
+            runbook = json.loads(first)["body"]["runbook"]["name"]
+            yield f"{runbook}/{record['body']['step']}", record["body"]
 
 
 def list_hidden_risks(body) -> Iterator[str]:
