@@ -11,6 +11,7 @@ from typing import Final
 from drengine.actions.shapes.restore_facts import AffectedConsumers, StrandedConsumer
 from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Cause
+from drengine.common.earlier_wordings import is_of_kind
 from drengine.common.text import format_names
 from drengine.estate.consumers.key_users import APPLICATION
 from drengine.estate.consumers.named_servers import NAMED_SERVER
@@ -34,13 +35,13 @@ def application_advice(users: Sequence[str]) -> str:
     application and no SQL Server on a machine.
     """
     advice = ""
-    if any(user.startswith(f"{APPLICATION} ") for user in users):
+    if any(is_of_kind(user, APPLICATION) for user in users):
         advice += (
             " An application counts for every key that its roles on the HSM cover. If it doesn't"
             " need these versions, limit its roles to other keys, or have an owner remove it from"
             " 'consumers' in drengine.yaml and plan again."
         )
-    if any(user.startswith(f"{NAMED_SERVER} ") for user in users):
+    if any(is_of_kind(user, NAMED_SERVER) for user in users):
         advice += (
             " A SQL Server on a machine counts for every version of its listed keys, because its"
             " logs and backups may need earlier ones. When they no longer need the key, have an"

@@ -15,6 +15,7 @@ from drengine.common.cautions import Cause
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.common.times import utc_seconds
+from drengine.common.traits import Trait
 from drengine.estate.recovery.rows import abbreviate
 from drengine.runbook.types.catalogue import Needs
 from drengine.runbook.types.findings import (
@@ -299,7 +300,7 @@ def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding
     denying = [policy for policy in policies["denying"] if policy not in (needing_protection or ())]
     if denying:
         text = f"an Azure Policy would deny {name}: {', '.join(denying)}"
-        yield (
+        denial = (
             warn(rule, text, _denial_advice(ctx, denying[0]))
             .in_short(
                 f"An Azure Policy would deny {name}",
@@ -307,6 +308,7 @@ def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding
             )
             .refusing()
         )
+        yield denial.with_traits(Trait.UNRECORDED_TAGS) if _lacks_tags(ctx) else denial
     elif unread := policies.get("unread"):
         text = f"whether an Azure Policy would deny {name} is not known: {unread}"
         yield warn(rule, text, "If one does, Azure refuses to create the HSM.").refusing(
@@ -314,12 +316,16 @@ def _policy_findings(policies: JsonObject, ctx: RuleContext) -> Iterator[Finding
         )
 
 
+def _lacks_tags(ctx: RuleContext) -> bool:
+    """Whether the new HSM would get its source's tags, but no inventory records them."""
+    lacks_inventory = "inventory" in ctx.inputs and not ctx.inputs["inventory"]
+    return lacks_inventory and any("tags" in step.with_ for step in ctx.steps)
+
+
 def _denial_advice(ctx: RuleContext, assignment: str) -> str:
     """Return the inputs that might satisfy a denying policy, then how to get an exemption."""
-    alternatives = ""
+    alternatives = f"{NO_RECORDED_TAGS} " if _lacks_tags(ctx) else ""
     if any("tags" in step.with_ for step in ctx.steps):
-        if "inventory" in ctx.inputs and not ctx.inputs["inventory"]:
-            alternatives += f"{NO_RECORDED_TAGS} "
         alternatives += (
             """If the policy requires a tag, plan with --input 'tags={"NAME": "VALUE"}'. """
         )

@@ -579,8 +579,7 @@ def _ask_for_keys(
         try:
             tested = unlock_key(KeySource(path.absolute()), domain, prompt.ask, prompt.ask_secret)
         except CeremonyError as error:
-            if "--cert" in error.hint:  # `recover` lacks that option
-                error.hint = "Move the certificate with the same name out of the key's folder."
+            error.hint = error.hint_without_option or error.hint  # `recover` has no --cert
             show_mistake(error)
             if os.path.isfile(path):  # noqa: PTH113 - `Path.is_file` raises in an unreadable folder
                 output.say_wrapped(_advise_on_wrong_file(domain_file))

@@ -60,14 +60,21 @@ class InputsMissing(InputError):
     """A plan needs inputs that weren't found.
 
     Attributes:
+        problem: the message without the warnings that follow it.
         descriptions: the name of each input -> what it is.
         reasons: the name of each input -> what was searched, or why the result is unclear.
     """
 
     def __init__(
-        self, message: str, hint: str, descriptions: Mapping[str, str], reasons: Mapping[str, str]
+        self,
+        problem: str,
+        hint: str,
+        descriptions: Mapping[str, str],
+        reasons: Mapping[str, str],
+        warnings: Sequence[str] = (),
     ) -> None:
-        super().__init__(message, hint=hint)
+        super().__init__("\n⚠ ".join((problem, *map(one_line, warnings))), hint=hint)
+        self.problem = problem
         self.descriptions = descriptions
         self.reasons = reasons
 
@@ -727,7 +734,6 @@ def _missing_inputs_error(proposal: PlanProposal, descriptions: Mapping[str, str
             details += f" ({proposal.unclear[name]})"
         if name not in _FILE_INPUTS:
             arguments += ["--input", f"{name}=VALUE"]
-    details += "".join(f"\n⚠ {one_line(warning)}" for warning in proposal.warnings)
     not_recorded = f"neither Azure nor an inventory of {proposal.lost.name} gives the"
     reasons = {
         name: proposal.unclear.get(name) or f"{not_recorded} {name}" for name in descriptions
@@ -738,4 +744,5 @@ def _missing_inputs_error(proposal: PlanProposal, descriptions: Mapping[str, str
         proposal.retry(*arguments),
         descriptions,
         reasons,
+        proposal.warnings,
     )

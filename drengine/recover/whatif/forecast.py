@@ -10,7 +10,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, cast
 
 from drengine.actions.lookup.replacement import read_replacement
-from drengine.actions.rules.placement import NO_RECORDED_TAGS
 from drengine.actions.shapes.plan import as_discovered
 from drengine.azure.ports import Cloud
 from drengine.common.azure_ids import region_key
@@ -19,6 +18,7 @@ from drengine.common.errors import AzureError, DrError, InputError
 from drengine.common.json_values import mapping
 from drengine.common.text import format_count, format_names, one_line
 from drengine.common.times import minutes
+from drengine.common.traits import Trait
 from drengine.estate.azure_resources import Consumer, HsmResource, hsm_entry
 from drengine.estate.backup_folders import account_of
 from drengine.estate.consumers.kinds import kind_of
@@ -343,7 +343,7 @@ class _LossPlanner:
 
     def _row_for_error(self, row: LossForecast, error: DrError) -> LossForecast:
         """Return the row after planning has failed: blocked, or unknown if a read failed."""
-        cause = error.message.partition("\n⚠")[0]
+        cause = error.problem if isinstance(error, InputsMissing) else error.message
         storage_remedy = self.failed_reads.storage_remedy
         if isinstance(error, LostError) and error.transient and storage_remedy:
             # The planner has tried the secondary endpoint, and reports only the primary's error.
@@ -598,13 +598,13 @@ def _instances_without_partner(situation: RecoverySituation, planned: Planned) -
 
 def _advise_on_obstacle(obstacle: Finding, hsm: HsmResource) -> str:
     """Return how to remove an obstacle now. For unrecorded tags, that is to take an inventory."""
-    advice = obstacle.advice or "Remove the cause."
-    if hsm.tags and advice.startswith(NO_RECORDED_TAGS):  # unlike after a loss, there is still time
+    # Unlike after a loss, there is still time for that.
+    if hsm.tags and Trait.UNRECORDED_TAGS in obstacle.traits:
         return (
             f"No inventory records the tags of {hsm.name}, so a new HSM wouldn't get them, and the"
             " policy may require one. To take an inventory, run: drengine init"
         )
-    return advice
+    return obstacle.advice or "Remove the cause."
 
 
 def _unrecorded_endpoints(

@@ -200,8 +200,11 @@ class HsmHistory:
         observed = [self._as_acceptable(todo, last) for todo in last.todo]
 
         # A new unknown principal is both a finding and a remark of the runbook.
-        gap_prefixes = tuple(f"{todo.message}. " for todo in observed if todo.is_gap)
-        remarks = [remark for remark in last.known if not remark.startswith(gap_prefixes)]
+        reported = {todo.message for todo in observed if todo.is_gap}
+        repeats = {
+            f"{gap.message}. {gap.advice}" for gap in last.gaps or () if gap.message in reported
+        }
+        remarks = [remark for remark in last.known if remark not in repeats]
         advice: list[Recommendation] = []
         if not last.has_stopped:
             remarks += describe_database_backups(self.resource_tracker.losses, self._retired_keys())

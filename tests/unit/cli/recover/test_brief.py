@@ -75,9 +75,12 @@ def test_a_stopped_instance_in_a_lost_region_is_not_called_uncounted(purged, wri
 def test_a_step_that_the_run_can_skip_does_not_ask_for_a_resume(is_optional):
     view = Mock(states={"r-1": Mock(rolling_back=False)})
     view.runbook().step.return_value = Mock(optional=is_optional, is_optional_command=False)
-    record = Mock(run="r-1", type=RecordType.OPERATION_FAILED, body={"step": "try-key"})
-    text = "failed: it is disabled. Remove the cause, then: drengine resume r-1"
-    shown = condense_event(view, record, Event(0, "✗", "try-key", text))
+    error = {"message": "it is disabled.", "hint": "Remove the cause, then: drengine resume r-1"}
+    record = Mock(
+        run="r-1", type=RecordType.OPERATION_FAILED, body={"step": "try-key", "error": error}
+    )
+    text = f"failed: {error['message']} {error['hint']}"
+    shown = condense_event(view, record, Event(0, "✗", "try-key", text, head="failed"))
     assert shown.text == ("failed: it is disabled." if is_optional else text)
 
 
