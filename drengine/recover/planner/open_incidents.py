@@ -18,7 +18,7 @@ from drengine.common.text import format_names
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import HsmResource, find_named
 from drengine.estate.candidate_hsm import CANDIDATE
-from drengine.estate.consumers.kinds import kind_of
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.estate.differences.replacement import ReplacementHsm
 from drengine.estate.hsm.lineage import lineage_of_tags
 from drengine.estate.hsm.production import (
@@ -34,6 +34,7 @@ from drengine.kit.open_work import ACCEPT, OpenWork, open_switches, serving_key
 from drengine.kit.production import production_hsm_name
 from drengine.recover.planner.cases import Offer, find_empty_rebuild
 from drengine.recover.planner.compare_options import AssessedLoss
+from drengine.recover.planner.key_coverage import name_user
 from drengine.recover.planner.options import NOT_ACTIVATED, AzureState, RecoveryOption, lost_hsm
 from drengine.recover.planner.reader import AzureReader
 from drengine.recover.planner.stranded_consumers import Stranded, advise_switch
@@ -202,12 +203,12 @@ def _advise_on_remaining(
         instances=[
             instance
             for instance in remaining.instances
-            if f"SQL managed instance {instance.name}" not in without_backup
+            if name_user(MANAGED_INSTANCE, instance.name) not in without_backup
         ],
         consumers=[
             consumer
             for consumer in remaining.consumers
-            if f"{kind_of(consumer.type).singular} {consumer.name}" not in without_backup
+            if name_user(consumer.type, consumer.name) not in without_backup
         ],
     )
     yield from advise_switch(switchable, target.name, target.resource_group, loss.run_class)
