@@ -174,7 +174,8 @@ class Operator:
             name = APPROVERS[len(request.approvers) % len(APPROVERS)]
             self._room.until(is_answered, seconds=0.5)  # the request is on its way
             for waiting in self._ask(name, "approve").get("waiting", ()):
-                self._ask(name, "approve", "--request", waiting["request"], *_SIGN)
+                if waiting["run"] == request.run:  # another open run stays at its gate
+                    self._ask(name, "approve", "--request", waiting["request"], *_SIGN)
         self._room.until(lambda: is_answered() or self._is_at_loss, seconds=30)
         return is_answered()
 
