@@ -18,6 +18,7 @@ from drengine.azure.rate_limits import pace
 from drengine.azure.read_timeouts import WAIT_VARIABLE, Silence
 from drengine.common.errors import DrError
 from drengine.common.unexpected import tolerate_unreadable
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
@@ -39,6 +40,7 @@ _STOP_SECONDS: Final = 2.0
 class _Attempt:
     """One reading. It is awaited while the command has nothing else to do."""
 
+    validates: bool = False
     is_awaited: bool = False
     is_cancelled: bool = False
     ended: Event = field(default_factory=Event)
@@ -77,10 +79,10 @@ class TenantWatch:
         )
         self.on_news()
 
-    def refresh(self) -> None:
+    def refresh(self, *, validates: bool = False) -> None:
         """Begin a reading, unless one is under way."""
         if self._attempt.ended.is_set():
-            self._attempt = _Attempt()
+            self._attempt = _Attempt(validates)
             Thread(target=self._run, args=[self._attempt], name="tenant", daemon=True).start()
 
     def restart(self) -> None:
@@ -88,6 +90,18 @@ class TenantWatch:
         self.stop()
         self.tenant = None
         self.refresh()
+
+    def validate_if_healthy(self) -> None:
+        """If the reading has no outage, read again, and let the instances test their key.
+
+        Only that test shows a vault's broken network while databases still run on a cached key.
+        """
+        tenant = None if self.wait() else self.tenant
+        vaults = (store.in_use for store in (tenant.stores if tenant else ()) if store.in_use.vault)
+        if any(
+            row.resource.type == MANAGED_INSTANCE for vault in vaults for row in vault.consumers
+        ):
+            self.refresh(validates=True)
 
     def wait(self, seconds: float | None = None) -> list[TenantOutage]:
         """Wait for the reading that is under way, and return the outages."""
@@ -120,14 +134,15 @@ class TenantWatch:
 
     async def _read_until_cancelled(self, attempt: _Attempt) -> TenantReading:
         pace().yield_unless(lambda: attempt.is_awaited)
-        reading = asyncio.create_task(self._read())
+        reading = asyncio.create_task(self._read(attempt))
         while not (reading.done() or attempt.is_cancelled):
             await asyncio.wait([reading], timeout=_POLL_SECONDS)
         reading.cancel()
         return await reading
 
-    async def _read(self) -> TenantReading:
+    async def _read(self, attempt: _Attempt) -> TenantReading:
         session = await open_azure_session(self._home, self._sign_in, is_aside=True)
         if os.environ.get(WAIT_VARIABLE) != "1":  # the command's own `Silence` isn't thread-safe
             session.transport.silence = Silence(lost_region=self._sign_in.silence.down_region)
-        return await read_tenant(self._home, session, ScanScope(), RequestAccount())
+        scope = ScanScope(validates=attempt.validates)
+        return await read_tenant(self._home, session, scope, RequestAccount())

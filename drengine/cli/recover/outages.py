@@ -50,6 +50,7 @@ class OutageReport:
 
     Attributes:
         auth, run_class: the options of this command that the advised ones need, too.
+        is_text: False with JSON, which has the outages, so only a run's wait names them early.
         has_driven: a run may have changed the tenant since it was read.
     """
 
@@ -57,6 +58,7 @@ class OutageReport:
     auth: Sequence[str] = ()
     run_class: Sequence[str] = ()
     has_driven: bool = False
+    is_text: bool = True
     _display: PresentState = field(default_factory=PresentState)
     _announced: set[tuple[str, str]] = field(default_factory=set)
     _began: float = field(default_factory=time.monotonic)
@@ -143,7 +145,7 @@ class OutageReport:
                 self._repeat = Timer(_REPEAT_SECONDS, self._read_again)
                 self._repeat.daemon = True
                 self._repeat.start()
-            lines = self._describe_new(others)
+            lines = self._describe_new(others) if self.is_text or self.has_driven else []
         say_above_question(lines)
 
     def _read_again(self) -> None:
@@ -153,7 +155,7 @@ class OutageReport:
                 self.watch.refresh()
 
     def _show_before_exit(self) -> None:
-        if self._has_concluded:
+        if self._has_concluded or not self.is_text:
             return
         self.stop_news()
         self.watch.wait(LIMIT_SECONDS)

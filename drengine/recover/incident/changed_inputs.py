@@ -136,6 +136,8 @@ def refuse_new_exclusion(plans: Sequence[Plan], given: JsonObject) -> None:
 
 
 def _name_new_exclusions(plans: Sequence[Plan], given: JsonObject) -> str:
+    if EXCLUDE not in given:
+        return ""
     excluded = [name for plan in plans for name in LeftOut.of_plan(plan.summary).excluded]
     new = [name for name in as_names(given.get(EXCLUDE)) if not is_among(name, excluded)]
     return one_line(format_names(new)) if plans and new else ""

@@ -62,10 +62,10 @@ def read_health(session: RecoverySession, recovery: KnownRun) -> Health:
         continue_outage(session, recovery, {name.lower() for name in down})
         return Health.NEW_OUTAGE
     is_silent = isinstance(hsm.listed, RecordedHsm)  # its errors would only repeat this one fact
-    # The reading of the tenant names the scopes that weren't read.
-    unchecked = [text for text in azure.unchecked if text not in azure.unread]
     if is_silent:
         unchecked = [f"the primary region of {name} doesn't respond"]
+    else:  # the reading of the tenant names the scopes that weren't read
+        unchecked = [text for text in azure.unchecked if text not in azure.unread]
     if unchecked:
         session.reporter.warning(f"⚠ A new outage can't be ruled out: {format_names(unchecked)}")
     if recovery.is_over:

@@ -373,7 +373,7 @@ def find_options(
     )
     present, offer = _test_access(reader, present, now_ms)
     if offer.case is Case.NO_KNOWN_OUTAGE and not sign_in.view:
-        turn_to_other_outage(request.watch, is_plain=not (request.hsm or request.way))
+        _turn_to_other_outage(request, is_plain=not (request.hsm or request.way))
     azure, proposal.lost = present.azure, present.lost
     loss = replace(loss, azure=azure)
     if offer.no_restart:  # before anything can end the command, or wait for an answer
@@ -510,7 +510,7 @@ def identify_hsm(
     for rebuilt, reason in list_unfinished_rebuilds(reader.home, azure).items():
         reasons_by_hsm.setdefault(rebuilt, reason)
     if not reasons_by_hsm:
-        turn_to_other_outage(request.watch, is_plain=True)
+        _turn_to_other_outage(request, is_plain=True)
         raise _no_candidate_error(azure)
     first = lost_hsm(azure, next(iter(reasons_by_hsm)))
     is_evident = first.deleted or first.needs_triage or first.name in azure.cut_off
@@ -525,6 +525,12 @@ def identify_hsm(
         )
     lost = lost_hsm(azure, name)
     return lost.name, lost.resource_id
+
+
+def _turn_to_other_outage(request: RecoverRequest, *, is_plain: bool) -> None:
+    if request.watch and is_plain and request.run_class is not RunClass.TABLETOP:
+        request.watch.validate_if_healthy()
+    turn_to_other_outage(request.watch, is_plain=is_plain)
 
 
 def _with_tenant(azure: AzureState, watch: TenantWatch) -> tuple[AzureState, dict[str, str]]:

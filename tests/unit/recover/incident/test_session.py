@@ -57,7 +57,7 @@ def continue_run(session, monkeypatch, ends, inbox=(), steps_of_open_runs=(), *,
     view = Mock(
         root_run="r-1", owner=None, has_workers=False, rolls_back=cleans_up, states={}, steps=[]
     )
-    view.only_cleans_up = cleans_up
+    view.only_cleans_up, view.plan = cleans_up, None
     view.failed_service_checks = []
     view.inbox, view.root = inbox, Mock(run="r-1", status=RunStatus.WAITING)
     view.steps_of_open_runs = steps_of_open_runs
@@ -422,7 +422,7 @@ def test_an_open_run_does_not_silently_ignore_another_domain_or_backup(
     session.runs = [run]
     session.request = replace(session.request, inputs=given)
 
-    resume._ask_to_abandon(session, run, Mock(steps=[], steps_of_open_runs=()))
+    resume._ask_to_abandon(session, run, Mock(steps=[], steps_of_open_runs=()), ())
 
     assert session.operator.keeps_run.called is is_asked
 
