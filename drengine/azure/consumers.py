@@ -82,10 +82,12 @@ _ABSENT: Final = frozenset(
 _QUERY: Final = r"""resources
 | where type !startswith 'microsoft.keyvault/'
 | extend p = tostring(properties)
-| where p contains '{host}'
+| where p contains '{host}'{only_keys}
 | extend keyUri = extract(@'(?i)https://{pattern}[^"\s]*', 0, p)
 | project id, name, type, location, resourceGroup, subscriptionId, identity, keyUri, properties
 | order by id asc"""
+_ONLY_KEYS: Final = " | where p contains '/keys/' or p contains 'keyname'"
+"""A whole domain is also in every reference to a secret or a certificate, as in gateways."""
 
 
 class ArmConsumers:
@@ -263,7 +265,8 @@ class ArmConsumers:
 
     async def _search_graph(self, host: str, errors: _Errors) -> list[Consumer]:
         """Return the consumers that Resource Graph finds. A failure is added to `errors`."""
-        query = _QUERY.format(host=host, pattern=host.replace(".", r"\."))
+        only_keys = "" if ".vault." in host or ".managedhsm." in host else _ONLY_KEYS
+        query = _QUERY.format(host=host, only_keys=only_keys, pattern=host.replace(".", r"\."))
         try:
             rows = await self._tenant.query(f"searching Resource Graph for {host}", query)
         except AzureError as error:

@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from drengine.common.errors import AzureError, DrError, NotAuthorized
-from drengine.common.ids import RunId, root_of
-from drengine.common.shell import command
+from drengine.common.ids import RunId
 from drengine.common.traits import TRAITS, Trait
 from drengine.engine.core.retry import SERVER_ERROR_MS, USUAL_WAIT_MS, error_with_hint, resume_hint
 from drengine.engine.state.operations import OperationState, OperationStatus
@@ -22,7 +21,7 @@ from drengine.estate.azure_error_codes import (
     is_unknown_refusal,
     look_up_code,
 )
-from drengine.estate.request_failures import TRY_AGAIN, Failure, why_failed
+from drengine.estate.request_failures import Failure, retry_hint, why_failed
 from drengine.runbook.types.catalogue import ActionSpec
 
 _BAD_REQUEST: Final = 400
@@ -62,7 +61,7 @@ def code_hint(run: RunId, code: str) -> str:
 
 def _default_hint(error: AzureError, run: RunId) -> str:
     if why_failed(error) is Failure.PASSING and error.service_code not in SERVICE_CODES:
-        return f"{TRY_AGAIN}: {command('drengine resume {}', root_of(run))}"
+        return retry_hint(run)
     return code_hint(run, error.service_code)
 
 

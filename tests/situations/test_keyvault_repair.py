@@ -164,7 +164,6 @@ def test_after_wiped_policies_every_service_gets_its_own_back_and_a_mention_gets
     estate.suffer(seconds=2100)  # so that the databases need a revalidation
     with estate.recover() as operator:
         assert operator.finish() == 10, operator.said  # PostgreSQL takes an hour
-    print(operator.said, estate.run("actions", "list").stdout)
     said = " ".join(operator.said.split())
     assert read_policies() == before
     assert re.findall(r"(\d+) databases are inaccessible", said) == ["3", "3"]
@@ -288,7 +287,7 @@ def test_the_run_continues_by_itself_once_people_have_opened_the_firewall(build)
     estate = build(ALONE)
     estate.suffer("firewall-closed kv--we:")
     with estate.recover() as operator:
-        estate.follow(operator.expect(r"waits for people(?s:.*?)(az rest .*\}')"))
+        estate.follow(operator.expect(r"waits for people(?s:.*?)stopgap(?s:.*?)(az rest .*\}')"))
         assert_recovered(operator)
     assert estate.changes == ["vault.update"]
 

@@ -47,9 +47,8 @@ class FakeVault:
     async def recover_vault(self, deleted: Any, _: str) -> None:
         self.sent.append(("undelete", deleted.id))
 
-    async def add_policy(self, vault_id: str, principal: str, permissions: tuple[str, ...]) -> None:
+    async def add_policy(self, vault_id: str, principal: str, _: tuple[str, ...]) -> None:
         self.sent.append(("policy", vault_id, principal))
-        self.permissions_added = permissions
 
     async def put_key_role(self, scope: str, principal: str) -> None:
         self.sent.append(("role", scope, principal))

@@ -83,7 +83,7 @@ async def require_no_cause(ctx: StepContext, reading: AccessReading) -> None:
 
 def is_hidden_by_role(reading: AccessReading, access: ConsumerAccess) -> bool:
     """Whether only this account's missing role keeps it from reading a consumer's key."""
-    unread = reading.find_key(access.key_in_use).unread
+    unread = reading.find_key(access.key_in_use).why_unknown
     return unread is not None and unread.barrier is Barrier.ROLE
 
 

@@ -66,9 +66,14 @@ async def search_vaults(
         describe_instance(user.instance, user.protector.uri, [row.uri for row in user.rows])
         for user in users.instances
     ]
-    consumers = await read_vault_consumers(
-        cloud, where, [*resources, *users.consumers], is_current=True
+    # The search shows a server with a key that it has only linked, so its protector is read again.
+    servers = [user for user in users.consumers if user.type == SQL_SERVER]
+    resources += [user for user in users.consumers if user not in servers]
+    others, with_protector = await gather(
+        read_vault_consumers(cloud, where, resources, is_current=True),
+        read_vault_consumers(cloud, where, servers),
     )
+    consumers = (*others, *with_protector)
     reading = await read_vault(
         cloud, where, name, consumers=consumers, now_ms=now_ms, non_groups=users.principals
     )
@@ -130,13 +135,8 @@ async def read_vault(
         *(vault.live.policies if vault.live else ()),
     }
     identities = holders & {where.principal.lower(), *map(str.lower, non_groups)}
-    return replace(
-        reading,
-        vault=vault,
-        keys=keys,
-        endpoint_faults=faults,
-        non_groups=tuple(sorted(identities)),
-    )
+    reading = replace(reading, vault=vault, keys=keys, endpoint_faults=faults)
+    return replace(reading, non_groups=tuple(sorted(identities)))
 
 
 async def _is_group_deleted(cloud: Cloud, group: str) -> bool:

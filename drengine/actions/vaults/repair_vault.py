@@ -300,7 +300,7 @@ async def _sort_refusal(ctx: StepContext, work: _RemainingWork, cause: AccessCau
         work.settling.append(cause)
         return
     for key in work.reading.keys:
-        if live and key.unread and key.unread.barrier is Barrier.ROLE:
+        if live and key.why_unknown and key.why_unknown.barrier is Barrier.ROLE:
             grant = await advise_on_access(ctx, work.reading, live, key_name(key.uri), "update")
             work.blocked.append((cause, str(grant)))
 

@@ -46,15 +46,17 @@ def _judge_version(reading: AccessReading, access: ConsumerAccess, uri: str) -> 
         return VALIDATED
     key = reading.find_key(uri)
     report = find_report(access, Link.KEY, uri)
-    if key.unread and report:
+    if key.why_unknown and report:
         # SQL gave the same reason while the whole HSM was deleted.
         is_ambiguous = report.is_past and report.code == "AkvKeyDeleted"
-        may_be_gone = reading.store is None and key.unread.barrier is Barrier.OTHER
+        # The name of a deleted vault may not resolve.
+        silent = (Barrier.OTHER, Barrier.NETWORK) if reading.vault else (Barrier.OTHER,)
+        may_be_gone = reading.store is None and key.why_unknown.barrier in silent
         if is_ambiguous and (may_be_gone or find_report(access, Link.NETWORK)):
-            return LinkResult.unread(f"{key.unread.text}, and {report.text}")
+            return LinkResult.unread(f"{key.why_unknown.text}, and {report.text}")
         return LinkResult.broken(_reported_cause(reading, uri, report))
-    if key.unread:
-        return LinkResult.unread(key.unread.text)
+    if key.why_unknown:
+        return LinkResult.unread(key.why_unknown.text)
     if key.version is None:
         return LinkResult.broken(_missing_cause(reading, key))
 

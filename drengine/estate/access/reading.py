@@ -206,6 +206,8 @@ class KeyRead:
         purge_date: for a missing key, when it will be purged; empty if it isn't soft-deleted; None
             if that couldn't be read.
         is_aes: whether the version was read, and is a symmetric key.
+        is_from_manager: the vault refused the read, as `unread` says, but Resource Manager has
+            shown the key, or that it is gone.
     """
 
     uri: str
@@ -216,6 +218,12 @@ class KeyRead:
     operations: tuple[str, ...] | None = None
     purge_date: str | None = None
     is_aes: bool = False
+    is_from_manager: bool = False
+
+    @property
+    def why_unknown(self) -> Unread | None:
+        """Why no read has shown the key's state; None if one has."""
+        return None if self.is_from_manager else self.unread
 
 
 @dataclass(frozen=True, slots=True)

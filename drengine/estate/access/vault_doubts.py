@@ -25,7 +25,7 @@ def advise_on_doubts(reading: AccessReading, diagnosis: Diagnosis, principal: st
     vault = reading.vault
     if vault is None or vault.live is None:
         return
-    if any(key.unread and key.unread.barrier is Barrier.ROLE for key in reading.keys):
+    if any(key.why_unknown and key.why_unknown.barrier is Barrier.ROLE for key in reading.keys):
         grant = reading_command(vault.live, principal)
         yield f"To check the keys, give this account access to read them, and try again: {grant}"
         yield f"Afterwards, remove that access: {_removal_command(vault.live, principal)}"

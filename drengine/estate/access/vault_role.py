@@ -178,7 +178,7 @@ def _refused_cause(
     """Return the cause for a refusal despite a grant. Only people may widen a role."""
     problem = f"the vault refuses the identity, although it has access ({report.text})"
     remedy, line = "allow ten minutes for new access to take effect", ""
-    if reading.find_key(access.key_in_use).unread:
+    if reading.find_key(access.key_in_use).why_unknown:
         remedy += "; then check whether the key has expired, which SQL reports in the same way"
     elif vault.grants(access.principal, ""):
         remedy += "; then check the vault's firewall and deny assignments"

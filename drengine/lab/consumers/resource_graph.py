@@ -47,6 +47,7 @@ MAX_ROWS: Final = 1000
 _TEXT_SEARCH_QUERY: Final = re.compile(
     r"resources\s*\|\s*where type !startswith 'microsoft\.keyvault/'"
     r"\s*\|\s*extend p ?= ?tostring\(properties\)\s*\|\s*where p contains '(?P<host>[^']+)'"
+    r"(?P<only_keys>\s*\|\s*where p contains '/keys/' or p contains 'keyname')?"
     r"""\s*\|\s*extend keyUri ?= ?extract\(@'[^']*', ?0, ?p\)"""
     r"\s*\|\s*project (?P<columns>[\w, \n]+?)\s*\|\s*order by id asc\s*",
     re.IGNORECASE,
@@ -112,6 +113,8 @@ def _select_rows(tx: Tx, query: str) -> tuple[list[dict[str, Any]], list[str]]:
             for resource in _consumer_resources(tx)
         ]
         rows = [row for row in rows if row["keyUri"] is not None]
+        if match["only_keys"]:
+            rows = [row for row in rows if re.search("(?i)/keys/|keyname", row["p"])]
     else:
         raise _bad_request("The lab answers three queries only; see 'drengine explain lab'.")
     return rows, [name.strip() for name in match["columns"].split(",")]

@@ -22,6 +22,7 @@ from drengine.estate.consumers.kinds import (
 )
 from drengine.estate.consumers.named_servers import title_of
 from drengine.estate.inventory import HsmEntry
+from drengine.recover.planner.key_coverage import name_user
 from drengine.recover.planner.options import (
     TRIAGE,
     AzureState,
@@ -168,7 +169,7 @@ def consumers_at_risk(
     probable, unconfirmed, delayed = [], [], []
     for consumer in sorted(consumers, key=lambda consumer: consumer.name):
         kind = kind_of(consumer.type)
-        if f"{kind.singular} {consumer.name}" in lacking_version:
+        if name_user(consumer.type, consumer.name) in lacking_version:
             continue
         label = label_of(consumer)
         if regions.lost and consumer.location == regions.lost:

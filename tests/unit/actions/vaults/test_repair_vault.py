@@ -1,7 +1,7 @@
 """A vault's repair sends what its gate has shown, once, and nothing else."""
 
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from support.access_readings import NOW, with_key, with_reason, with_version
@@ -22,7 +22,8 @@ from support.vault_readings import (
 from drengine.actions.action import Absent, Busy, Present
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.vaults import repair_vault
-from drengine.common.errors import AzureError, Waiting
+from drengine.common.errors import AzureError, NotAuthorized, Waiting
+from drengine.driver.azure_failures import new_role_patience
 from drengine.estate.access.reading import Barrier
 from drengine.runbook.types.findings import Severity
 
@@ -185,3 +186,12 @@ async def test_a_refusal_after_a_change_is_awaited_and_then_the_key_must_be_read
     with pytest.raises(Waiting) as wait:
         await REPAIR.probe(vault.given(intent_at_ms=1000, now_ms=1000 + ROLE_SETTLE_MS))
     assert "get, list, update" in wait.value.hint
+
+
+async def test_the_refusal_for_a_certificates_key_is_not_taken_for_a_slow_role():
+    vault = FakeVault(approved=KEY_DELETED)
+    refusal = NotAuthorized("no", status=403, service_code="KeyManagedByKeyVault")
+    vault.recover_key = AsyncMock(side_effect=refusal)
+    with pytest.raises(AzureError) as raised:
+        await send_batch(vault)
+    assert new_role_patience(raised.value, Mock(), changed_ms=0, now_ms=1) == {}

@@ -5,7 +5,7 @@ import shlex
 from dataclasses import replace
 
 import pytest
-from support.access_readings import with_access, with_key, with_version
+from support.access_readings import with_access, with_key, with_reason, with_resource, with_version
 from support.vault_readings import (
     DELETED,
     USE,
@@ -22,9 +22,10 @@ from support.vault_readings import (
 from drengine.estate.access.chain import CauseKind, GrantRole, Link, LinkState, Repairer
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.network import ENDPOINT_OR_FIREWALL
-from drengine.estate.access.reading import Barrier
+from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.access.vault_doubts import advise_on_doubts
 from drengine.estate.access.vault_reading import KeyCopy, VaultRole
+from drengine.estate.azure_resources import KeyIdentity
 from drengine.estate.consumers.key_validation import KeyValidation
 from drengine.estate.consumers.kinds import DISK_SET, STORAGE_ACCOUNT
 
@@ -187,3 +188,86 @@ def test_without_an_inventory_a_closed_firewall_may_be_a_deleted_endpoint():
     assert ENDPOINT_OR_FIREWALL in only_cause(with_settings(healthy_vault(), **closed)).problem
     of_disks = only_cause(with_settings(healthy_vault(DISK_SET), **closed))
     assert ENDPOINT_OR_FIREWALL not in of_disks.problem
+
+
+def beside_an_instance(**instance):
+    """Return a vault with only a deployer's policy, an instance, and the disks of "disks"."""
+    disks = with_resource(
+        healthy_vault(DISK_SET), id="disks", principals=("disks",), identity=KeyIdentity("disks")
+    )
+    reading = with_access(with_settings(healthy_vault(), policies={"deployer": USE}), **instance)
+    return replace(reading, consumers=(*reading.consumers, *disks.consumers))
+
+
+def test_a_grant_that_a_group_may_replace_is_offered_only_once_another_is_proved_missing():
+    proved = diagnose(beside_an_instance(validation=KeyValidation(failure=REFUSED)))
+    assert [cause.repair for cause in proved.causes] == [GrantRole("own", VAULT)]
+    assert [cause.repair for cause in proved.possible_causes] == [GrantRole("disks", VAULT)]
+    assert diagnose(beside_an_instance(validation=KeyValidation())).possible_causes == ()
+
+
+def test_an_instance_whose_validation_passes_is_never_offered_a_grant():
+    reading = with_vault(beside_an_instance(validation=KeyValidation()), has_lost_grants=True)
+    assert [cause.repair.principal for cause in diagnose(reading).possible_causes] == ["disks"]
+
+
+def test_a_vault_of_another_tenant_is_named_and_gets_no_grant():
+    identity = replace(healthy_vault().consumers[0].resource.identity, tenant="another")
+    cause = only_cause(with_resource(healthy_vault(), identity=identity))
+    assert (cause.kind, cause.repair) == (CauseKind.OTHER_TENANT, None)
+
+
+@pytest.mark.parametrize("barrier", [Barrier.OTHER, Barrier.NETWORK])
+def test_the_owners_of_an_unseen_vault_are_asked_to_undelete_it_if_a_database_is_down(barrier):
+    unseen = with_vault(with_unread_key(healthy_vault(), barrier), live=None, why_unknown="unseen")
+    diagnosis = diagnose(with_reason(unseen, "AkvKeyDeleted", VAULT_KID))
+    assert diagnosis.causes == ()
+    assert [cause.command for cause in diagnosis.possible_causes] == ["az keyvault recover -n kv"]
+
+
+def test_a_deleted_resource_group_is_a_cause_for_people_and_the_undelete_begins_with_it():
+    deleted = replace(DELETED, lacks_group=True)
+    undelete, group = diagnose(with_vault(healthy_vault(), live=None, deleted=deleted)).causes
+    assert (group.kind, group.repairer) == (CauseKind.GROUP_DELETED, Repairer.PEOPLE)
+    assert undelete.command.startswith(f"{group.command} && az keyvault recover")
+
+
+@pytest.mark.parametrize(
+    ("fault", "advised"), [({"enabled": False}, "az keyvault certificate"), ({"exp": 1}, "")]
+)
+def test_no_run_changes_the_key_of_a_certificate(fault, advised):
+    cause = only_cause(with_version(healthy_vault(), is_managed=True, **fault))
+    assert (cause.repair, cause.command[:23]) == (None, advised)
+
+
+def test_a_refusal_by_an_enforced_perimeter_makes_an_open_network_unread():
+    refusal = Unread(Barrier.FIREWALL, "403", is_perimeter=True)
+    reading = replace(healthy_vault(DISK_SET), keys=(KeyRead(VAULT_KID, refusal),))
+    assert state(reading, Link.NETWORK) is LinkState.UNREAD
+
+
+@pytest.mark.parametrize("rules", ["ipRules", "virtualNetworkRules"])
+def test_a_rule_that_may_admit_an_instance_is_only_a_possible_cause(rules):
+    network = {"defaultAction": "Deny", "bypass": "None", rules: [{"value": "one"}]}
+    diagnosis = diagnose(with_settings(healthy_vault(), network=network))
+    kinds = [cause.kind for cause in diagnosis.possible_causes]
+    assert (diagnosis.causes, kinds) == ((), [CauseKind.FIREWALL])
+
+
+def test_a_private_vault_gets_its_endpoint_first_and_is_opened_only_in_the_details():
+    closed = {"network": {"bypass": "None"}, "public_access": "Disabled"}
+    cause = only_cause(with_settings(healthy_vault(), **closed))
+    assert cause.command.startswith("az network private-endpoint create")
+    ((_, stopgap),) = cause.list_alternatives()
+    assert body_of(stopgap) == {"networkAcls": {"bypass": "AzureServices"}}
+    _, (_, last_resort) = cause.list_alternatives(in_full=True)
+    assert body_of(last_resort)["publicNetworkAccess"] == "Enabled"
+
+
+def test_a_key_that_another_consumer_uses_is_never_to_be_purged():
+    reading = healthy_vault(DISK_SET)
+    lost = VAULT_KID.replace("a" * 32, "b" * 32)
+    (stale,) = with_resource(reading, id="stale", key_uri=lost).consumers
+    keys = (*reading.keys, KeyRead(lost, newest=reading.keys[0].newest))
+    cause = only_cause(replace(reading, consumers=(*reading.consumers, stale), keys=keys))
+    assert "purge" not in cause.remedy
