@@ -23,6 +23,7 @@ from drengine.common.errors import AzureError
 from drengine.engine.state.operations import Operation
 from drengine.estate.api_versions import (
     DIAGNOSTIC_SETTINGS_API,
+    KEY_VAULT,
     LOCKS_API,
     NETWORK_API,
     PRIVATE_DNS_API,
@@ -39,6 +40,7 @@ _VERSIONS: Final = {
     "microsoft.authorization/roleassignmentscheduleinstances": ROLE_SCHEDULES_API,
     "microsoft.authorization/roledefinitions": ROLES_API,
     "microsoft.insights/diagnosticsettings": DIAGNOSTIC_SETTINGS_API,
+    "microsoft.keyvault/vaults": KEY_VAULT.newest,
     "microsoft.network/privatednszones": PRIVATE_DNS_API,
     "microsoft.network/privateendpoints": NETWORK_API,
     "microsoft.network/networkinterfaces": NETWORK_API,
