@@ -15,7 +15,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
+from drengine.actions.access.approved import stored_outputs
 from drengine.actions.action import FactSpec, StepContext
+from drengine.actions.consumers.server_statuses import list_down_on_servers
 from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_over_role_limit
 from drengine.actions.key_use.instances import SECONDARY, as_instance, short_name
 from drengine.actions.key_use.stopped_instances import find_started
@@ -28,16 +30,17 @@ from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys, wi
 from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.sql.prove_databases import dropped_databases
-from drengine.actions.vaults.diagnose_vault import list_down_on_servers
 from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import group_of, is_among, part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
 from drengine.common.times import DAY_MS, instant_ms, utc_text
+from drengine.engine.state.records import expand_excerpts
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.azure_resources import Database, Instance, KeyLoss, KeyVersion, Protector
 from drengine.estate.complete_inventory import kept_resources
 from drengine.estate.consumers.key_state import NOT_THERE
+from drengine.estate.consumers.kinds import as_consumer
 from drengine.estate.consumers.outage import date_losses, first_loss, newest_outage
 from drengine.estate.differences.known_versions import describe_versions, list_known_versions
 from drengine.estate.inventory import InstanceEntry, Inventory, KeyEntry
@@ -478,7 +481,10 @@ async def observe_key_losses(ctx: StepContext) -> dict[str, Any]:
     in_outage = [database.name for database in outage]
     past_window = {database.name for database in dated} - set(in_outage)
     read_errors = [message for _, message in logs if message]
-    on_servers = await list_down_on_servers(ctx)  # they have the same deadline, but no date
+    # A repair also has the databases of servers. They have the same deadline, but no date.
+    others = expand_excerpts(stored_outputs(ctx).get("consumers", []), ctx.objects.get_object)
+    others = ctx.plan["key_vault"]["consumers"] if "key_vault" in ctx.plan else others
+    on_servers = await list_down_on_servers(ctx.cloud, map(as_consumer, others))
     facts = {
         "cached": _instances_on_cached_keys(ctx, members),
         "inaccessible": sorted([*in_outage, *on_servers]),

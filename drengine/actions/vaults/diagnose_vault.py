@@ -44,7 +44,7 @@ from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.access.vault_reading import VaultRead
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.gaps import store_causes
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.estate.recovery.purpose import DIAGNOSES_VAULT, REPAIRS_VAULT
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import ok
@@ -85,15 +85,6 @@ def list_planned_consumers(ctx: StepContext) -> list[Consumer]:
     """Return the consumers that the run repairs."""
     left_out = LeftOut.of_plan(ctx.requested)
     return [consumer for consumer in list_found_consumers(ctx) if not left_out.has(consumer.id)]
-
-
-async def list_down_on_servers(ctx: StepContext) -> list[str]:
-    """Return a vault's inaccessible databases outside managed instances; none for other runs."""
-    consumers = list_found_consumers(ctx) if "key_vault" in ctx.plan else []
-    sql = [user for user in consumers if kind_of(user.type).has_databases]
-    others = [user for user in sql if user.type != MANAGED_INSTANCE]
-    accesses = await read_vault_consumers(ctx.cloud, ctx.where, others) if others else ()
-    return [name for access in accesses for name in access.inaccessible_names]
 
 
 def recover_command(ctx: StepContext, including: str = "") -> str:

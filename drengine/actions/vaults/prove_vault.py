@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, Final
 
 from drengine.actions.access.approved import stored_outputs
 from drengine.actions.access.read_access import with_validations
 from drengine.actions.action import ReadAction, StepContext, Verified
+from drengine.actions.consumers.server_statuses import read_server_statuses
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.lost_settings import find_server_losses
@@ -28,12 +28,10 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.network import passes_firewall
 from drengine.estate.access.reading import AccessReading
-from drengine.estate.azure_resources import Database
 from drengine.estate.consumers.gaps import GAP_CAUSES
 from drengine.estate.consumers.key_state import HasKey, format_key_count
 from drengine.estate.consumers.kinds import (
     MANAGED_INSTANCE,
-    SQL_DATABASE,
     SQL_SERVER,
     is_mention,
     kind_of,
@@ -97,8 +95,8 @@ class ProveVaultConsumers(ReadAction):
             "unsettled": [chain.consumer.name for chain in open_chains if chain.access.key_use],
             "restored": describe_changes(list_sent(ctx), reading),
             "revoked": revoked,
-            "server_databases": _list_statuses(
-                chains, {key.name: databases[key] for key in servers}
+            "server_databases": await read_server_statuses(
+                ctx.cloud, (row.consumer for row in chains)
             ),
             "stopped": [short_name(instance) for instance in planned["stopped"]],
             "gaps": planned["gaps"],
@@ -157,22 +155,6 @@ def _describe_doubt(ctx: StepContext, reading: AccessReading, chain: AccessChain
         "not_online": not doubts,
         "why": chain.links[doubts[0]].evidence if doubts else why,
     }
-
-
-def _list_statuses(
-    chains: Sequence[AccessChain], by_server: dict[str, Sequence[Database]]
-) -> dict[str, str]:
-    """Return `SERVER/NAME` -> status, for the SQL databases outside managed instances."""
-    statuses = {
-        f"{server}/{database.name}": database.status
-        for server, databases in by_server.items()
-        for database in databases
-        if not database.has_own_key
-    }
-    for chain in (chain for chain in chains if chain.consumer.type == SQL_DATABASE):
-        name = chain.access.name_database(short_name(chain.consumer.id))
-        statuses[name] = "Unknown" if chain.access.unread else chain.consumer.state
-    return statuses
 
 
 ACTIONS: Final = (

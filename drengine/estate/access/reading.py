@@ -7,7 +7,6 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Final
 
-from drengine.common.azure_ids import part_of_id
 from drengine.common.canonical_json import Fact, JsonObject, as_record
 from drengine.common.errors import AzureError
 from drengine.estate.access.key_roles import BeforeLoss, KeyRoles
@@ -178,15 +177,6 @@ class ConsumerAccess:
         for uri in (self.key_in_use, *(database.reason_key for database in self.inaccessible)):
             uris.setdefault(key_and_version(uri), uri.rstrip("/"))
         return [uri for (key, _), uri in uris.items() if key]
-
-    @property
-    def inaccessible_names(self) -> list[str]:
-        """The full names of `inaccessible`. Every count of databases that are down has these."""
-        return [self.name_database(database.name) for database in self.inaccessible]
-
-    def name_database(self, name: str) -> str:
-        """Return `INSTANCE/NAME` or `SERVER/NAME` for one of its databases."""
-        return f"{part_of_id(self.resource.id, 'servers') or self.resource.name}/{name}"
 
     def has_validated(self, uri: str = "") -> bool:
         """Whether it has just used its protector; with `uri`, only if that is the protector."""

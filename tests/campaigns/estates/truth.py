@@ -11,7 +11,7 @@ from campaigns.estates import vault_truth
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.consumers import key_use
+from drengine.lab.consumers import key_use, services
 from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm.state import host_of
@@ -76,12 +76,14 @@ class Truth:
     Attributes:
         usable: the enabled versions of HSMs and vaults that exist.
         with_role: the principals that have a role on some HSM.
+        server_databases: those of SQL Database servers. `instance` is the user of their key.
     """
 
     usable: frozenset[Version]
     users: tuple[User, ...]
     with_role: frozenset[str]
     databases: tuple[Database, ...] = ()
+    server_databases: tuple[Database, ...] = ()
 
 
 def read_truth(home: Path) -> Truth:
@@ -89,7 +91,8 @@ def read_truth(home: Path) -> Truth:
     with reading(home / "lab.db", 2**62) as tx:  # a key counts before the API lists it
         usable = frozenset(_usable(tx))
         with_role = frozenset(one["principal"] for _, one in tx.find(roles.ASSIGNMENT))
-        return Truth(usable, tuple(_users(tx, usable)), with_role, tuple(_databases(tx)))
+        databases = (tuple(_databases(tx)), tuple(_server_databases(tx)))
+        return Truth(usable, tuple(_users(tx, usable)), with_role, *databases)
 
 
 def _usable(tx: Tx) -> Iterator[Version]:
@@ -168,6 +171,14 @@ def _databases(tx: Tx) -> Iterator[Database]:
                 takes_writes=is_online and sql.role_of(tx, key, doc) != "Secondary",
                 is_written_off=_DISCARD_TAG in (doc.get("tags") or {}),
             )
+
+
+def _server_databases(tx: Tx) -> Iterator[Database]:
+    for key, doc in tx.find(sql.SERVERS):
+        for _, row in sql.databases(tx, key):
+            yield Database(doc["name"], row["name"], is_online=row["status"] == "Online")
+        for _, keyed in tx.find(services.KIND, f"{key}/databases/"):
+            yield Database(keyed["name"], keyed["name"], is_online=keyed["down_ms"] is None)
 
 
 def _version(uri: str) -> Version:

@@ -20,8 +20,7 @@ from campaigns.estates.incidents.screens import TWO_VAULTS
 from campaigns.estates.incidents.terminals import DeadEnd, Machines
 from campaigns.estates.truth import Truth
 
-_DATABASES = re.compile(r"\d+ of \d+ managed instance databases? online[^.]*")
-_WITH_SERVERS = re.compile(r"(\d+) of (\d+) SQL databases? online")
+_DATABASES = re.compile(r"\d+ of \d+ (?:managed instance|SQL) databases? online[^.]*")
 
 
 def play_in_vaults(accident: Accident, folder: Path, machines: Machines) -> PlayedAccident:
@@ -94,13 +93,6 @@ class _VaultStage(AccidentStage):
                         for user in truth.users
                     )
                     truth = replace(truth, users=tuple(users))
-                on_servers = sum(
-                    len(server.databases)
-                    for server in azure.spec.sql_servers
-                    if server.vault == vault
-                )
-                on_servers += sum(row.vault == vault for row in azure.spec.keyed_databases)
-                result = _without_servers(result, on_servers)
                 yield from _judge_result(result, truth, vault, has_group=has_group)
 
     def _explain_warnings(self) -> Collection[str]:
@@ -115,16 +107,6 @@ class _VaultStage(AccidentStage):
         self._operator.close_tasks()
         if self._has_kit:
             self._played.faults += self._watch.expect_silence()
-
-
-def _without_servers(result: str, on_servers: int) -> str:
-    """Subtract the databases of SQL Database servers from a count. They are all online by now."""
-
-    def subtract(count: re.Match[str]) -> str:
-        online, total = (int(number) - on_servers for number in count.groups())
-        return f"{online} of {total} managed instance databases online"
-
-    return _WITH_SERVERS.sub(subtract, result)
 
 
 def _judge_result(result: str, truth: Truth, vault: str, *, has_group: bool) -> Iterator[str]:
