@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from drengine.actions.vaults.read_vault import SQL_KINDS
 from drengine.cli import output
 from drengine.cli.asking import ask_choice
 from drengine.cli.layout import current_layout
@@ -26,8 +25,10 @@ from drengine.common.text import format_names
 from drengine.common.times import minutes
 from drengine.engine.state.run import RunStatus
 from drengine.estate.access.chain import Link, Repairer
+from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.vault_doubts import advise_on_doubts
+from drengine.estate.consumers.kinds import kind_of
 from drengine.present.outages import StoreName
 from drengine.recover.incident.open_repairs import find_open_repairs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
@@ -97,7 +98,11 @@ def _offer_repair(
 
     planned = make_plan(operator.home, wanted, operator.sign_in, reporter)
     left_out = LeftOut.of_plan(planned.plan.summary)
-    vault = replace(vault, diagnosis=left_out.without_their_causes(vault.diagnosis))
+    # The missing grant of a consumer that is left out makes no other grant suspect.
+    kept = tuple(row for row in vault.reading.consumers if not left_out.has(row.resource.id))
+    possible = diagnose(replace(vault.reading, consumers=kept)).possible_causes
+    diagnosis = replace(left_out.without_their_causes(vault.diagnosis), possible_causes=possible)
+    vault = replace(vault, diagnosis=diagnosis)
     if operator.has_out:
         save_plan(planned.plan, operator.out)
     if operator.is_text:
@@ -166,7 +171,7 @@ def _describe_repair(
         cautions.append(Caution(Cause.UNCHECKED_SCOPE, INCOMPLETE_SEARCH))
     if operator.asks_gates:
         cautions.append(Caution(Cause.UNSIGNED_APPROVALS, "Without a kit, approvals are unsigned."))
-    has_databases = any(chain.consumer.type in SQL_KINDS for chain in vault.diagnosis.affected)
+    has_databases = any(kind_of(chain.consumer.type).has_databases for chain in vault.diagnosis.affected)
     gates = (step.gate for step in planned.runbook.steps if step.gate)
     approvers = [describe_approvers(gate, operator.kit) for gate in gates]
     return OptionsScreen(

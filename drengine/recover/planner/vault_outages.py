@@ -78,7 +78,7 @@ def read_vault_state(reader: AzureReader, run_class: RunClass, name: str) -> Vau
 
     async def read(session: SignedIn) -> VaultState:
         cloud, where = session.cloud, session.identity
-        search = await search_vaults(cloud, where, now_ms, name=name, only_sql=False)
+        search = await search_vaults(cloud, where, now_ms, name=name)
         state = await _diagnose(cloud, run_class, search.readings[0])
         return replace(state, gaps=search.unread, is_lab=where.lab, principal=where.principal)
 
