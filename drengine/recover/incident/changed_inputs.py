@@ -57,13 +57,14 @@ def _is_planned_domain(path: Path, planned: JsonObject, hsm: str) -> bool:
 
 def list_dropped_inputs(plans: Sequence[Plan], given: JsonObject) -> list[str]:
     """Return the names of the given inputs that none of an incident's plans has with that value."""
+    names = [name for name in given if name not in _COMPARED_ELSEWHERE]
     library = Library(catalogue())
-    parts = [(library.from_part(plan.root), plan.root.inputs) for plan in plans if given]
+    parts = [(library.from_part(plan.root), plan.root.inputs) for plan in plans if names]
     return [
         name
-        for name, value in given.items()
-        if name not in _COMPARED_ELSEWHERE and value not in (None, "now")
-        if not any(_has_input(runbook, planned, name, value) for runbook, planned in parts)
+        for name in names
+        if given[name] not in (None, "now")
+        if not any(_has_input(runbook, planned, name, given[name]) for runbook, planned in parts)
     ]
 
 
