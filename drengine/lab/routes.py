@@ -13,6 +13,7 @@ from drengine.lab.arm import (
     rights,
     roles,
     subscription,
+    vault_keys,
     vaults,
 )
 from drengine.lab.blob import containers
@@ -35,6 +36,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *rights.ROUTES,
     *roles.ROUTES,
     *vaults.ROUTES,
+    *vault_keys.ROUTES,
     *SQL_ROUTES,
     *BLOB_ROUTES,
     *containers.ROUTES,

@@ -20,6 +20,7 @@ from drengine.actions.access.read_access import describe_instance, read_consumer
 from drengine.actions.access.read_hsm import read_keys
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
+from drengine.actions.vaults.manager_keys import with_manager_keys
 from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm, is_on_host
@@ -136,7 +137,7 @@ async def read_vault(
     }
     identities = holders & {where.principal.lower(), *map(str.lower, non_groups)}
     reading = replace(reading, vault=vault, keys=keys, endpoint_faults=faults)
-    return replace(reading, non_groups=tuple(sorted(identities)))
+    return await with_manager_keys(cloud, replace(reading, non_groups=tuple(sorted(identities))))
 
 
 async def _is_group_deleted(cloud: Cloud, group: str) -> bool:
