@@ -19,6 +19,7 @@ from drengine.actions.consumers.find import find_predecessor_gaps, list_known_co
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import IF_REFUSED, find_remedy
 from drengine.actions.consumers.server_databases import late_heal_task, list_not_online
+from drengine.actions.consumers.server_statuses import read_server_statuses
 from drengine.actions.consumers.server_tasks import find_former_host, sql_server_tasks
 from drengine.actions.consumers.unlinked_keys import describe_unlinked_keys
 from drengine.actions.key_use.instances import SECONDARY, short_name
@@ -686,6 +687,9 @@ class ProveUsers(SearchUsers):
             "subscriptions": len(result.search.subscriptions),
             **_evidence_for_times(ctx, result),
         }
+        counted = (consumer for consumer, state in result.consumers if state.is_counted)
+        if statuses := await read_server_statuses(ctx.cloud, counted):
+            evidence["server_databases"] = statuses
         if result.gaps:
             evidence[GAP_CAUSES] = store_causes(result.gaps)
         revoked, revoke_again = await _describe_left_out(ctx, rows.values())
