@@ -3,4 +3,5 @@
 `command` has the main path. `planner` and `questions` ask and print until there is a plan: `show`
 prints the loss, and `options_screen` lays out what `describe_options` has chosen to say. `operator`
 drives the runs, `answers` asks during a run without a kit, and `show_end` prints the result.
+`vault` and `lost_primary` offer the incidents that have one run, and need no HSM.
 """

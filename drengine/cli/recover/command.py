@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from drengine.kit.kit import Kit
     from drengine.present.outages import TenantOutage
     from drengine.recover.planner.find_options import RecoverRequest
+    from drengine.runbook.types.plan import Plan
     from drengine.runs.history.recoveries import KnownRun
 
 _KNOWN_KIT: Final = (
@@ -176,7 +177,8 @@ def recover_command(
 ) -> int:
     """Recover a lost HSM: compare the options, start one, and continue until it is protected.
 
-    It also repairs the access to a key in a Key Vault vault, and undeletes the vault.
+    It also repairs the access to a key in a Key Vault vault, undeletes the vault, and fails over a
+    failover group whose primary is lost.
 
     The command asks only for values that it can't find in Azure, the kit or your files. It changes
     nothing until you start a recovery option. After Ctrl-C or a crash, run the same command again.
@@ -206,8 +208,10 @@ def recover_command(
     if vault and (hsm or what_if):
         raise click.UsageError("--vault can't be combined with --hsm or --what-if.")
     named_vault = vault
+    open_failover = None
     if not (vault or hsm or way or new or what_if):
         vault = _find_open_vault(home, request)
+        open_failover = None if vault else _find_open_failover(home, request)
 
     # Open the kit, if there is one, and sign in to the HSM's tenant. A resource id also says in
     # which tenant a kit is that this machine doesn't know yet.
@@ -227,7 +231,7 @@ def recover_command(
             if knows_kit(home, named_hsm(request)[0].lower()):
                 Terminal(home).warning(_KNOWN_KIT)
             else:
-                address = _ask_for_kit(planner, request, vault, is_new=new)
+                address = "" if open_failover else _ask_for_kit(planner, request, vault, is_new=new)
                 opened = _open_typed_kit(planner, kit, address, open_kit)
         estate_hsm = ""
         if opened and (not hsm or is_of_estate(opened, hsm_name(hsm))):
@@ -246,12 +250,21 @@ def recover_command(
         planner.outages = _create_report(planner, request, named_vault)
         request = replace(request, watch=planner.outages.watch)
         with planner.outages.reporting():
+            if open_failover and may_start:
+                code = _continue_failover(planner, request, open_failover)
+                if code is not None:
+                    return code
             try:
                 if vault:
                     return _recover_vault(planner, request, vault, is_new=new, may_start=may_start)
                 return _offer_hsm(planner, request, is_new=new, may_start=may_start, no_kit=no_kit)
             except OtherOutage as other:
                 outage = other.outage
+            except (GuardError, InputError):
+                code = _turn_to_failovers(planner, request, may_start=may_start)
+                if code is None:
+                    raise
+                return code
             if outage.group or outage.store.is_vault:
                 return _recover_outage(planner, request, outage, is_new=new, may_start=may_start)
             planner.outages.watch.turn_to(outage.store)
@@ -314,13 +327,37 @@ def _recover_outage(
     may_start: bool,
 ) -> int:
     """Offer the repair of a vault, or the failover of a group, that the tenant's reading shows."""
-    if not outage.group:
+    if not (outage.group and request.watch):
         name = outage.store.name
         return _recover_vault(planner, request, name, is_new=is_new, may_start=may_start)
-    if request.watch:
-        request.watch.turn_to(outage.store, groups=[outage.name])
-    hint = "Check Azure Service Health. Then decide whether to wait or to fail over."
-    raise GuardError(f"{outage.problem}; nothing was changed", hint=hint)
+    from drengine.cli.recover.lost_primary import recover_primary  # noqa: PLC0415
+
+    operator = _create_operator(planner)
+    return recover_primary(
+        operator, request, request.watch, outage, is_new=is_new, may_start=may_start
+    )
+
+
+def _continue_failover(planner: TerminalPlanner, request: RecoverRequest, plan: Plan) -> int | None:
+    from drengine.cli.recover.lost_primary import continue_failover  # noqa: PLC0415
+
+    return continue_failover(_create_operator(planner), request, plan, is_new=False)
+
+
+def _turn_to_failovers(
+    planner: TerminalPlanner, request: RecoverRequest, *, may_start: bool
+) -> int | None:
+    """If nothing needs a recovery, go on with an earlier lost primary; None if there is no work."""
+    from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
+
+    watch = request.watch
+    if watch is None or watch.tenant is None or watch.focus.stores:
+        return None
+    plan = _find_open_failover(planner.home, request) if may_start else None
+    if plan:
+        return _continue_failover(planner, request, plan)
+    may_ask = may_start and not planner.has_start_flag
+    return offer_way_home(_create_operator(planner), request, may_ask=may_ask)
 
 
 def _create_operator(planner: TerminalPlanner) -> TerminalOperator:
@@ -384,6 +421,13 @@ def _recover_hsm(operator: TerminalOperator, request: RecoverRequest, *, is_new:
         if session.bundles and operator.is_text:
             operator.show_end(session, has_failed=True)
         raise
+    # A primary may have been lost since that recovery. Its way back comes before a saved result.
+    if session.runs and not (session.driven_runs or session.stopped):
+        from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
+
+        code = offer_way_home(operator, request, may_ask=request.is_attended)
+        if code is not None and operator.outages and operator.outages.has_driven:
+            return code
     return operator.show_end(session)
 
 
@@ -424,8 +468,19 @@ def _unfinished_incidents(home: Home, request: RecoverRequest) -> dict[str, list
 def _find_open_vault(home: Home, request: RecoverRequest) -> str:
     """Return a vault whose repair is open on this machine, unless an HSM's recovery is, too."""
     vault = next(iter(find_open_repairs(home, request.run_class)), "")
-    incidents = _unfinished_incidents(home, request) if vault else {}
-    return vault if all(runs[0].is_over for runs in incidents.values()) else ""
+    return "" if vault and _has_open_recovery(home, request) else vault
+
+
+def _find_open_failover(home: Home, request: RecoverRequest) -> Plan | None:
+    """Return the plan of an open run for lost primaries, unless an HSM's recovery is open, too."""
+    from drengine.recover.incident.failover_runs import find_open_failovers  # noqa: PLC0415
+
+    plans = find_open_failovers(home, request.run_class)
+    return plans[0] if plans and not _has_open_recovery(home, request) else None
+
+
+def _has_open_recovery(home: Home, request: RecoverRequest) -> bool:
+    return not all(runs[0].is_over for runs in _unfinished_incidents(home, request).values())
 
 
 def _ask_for_kit(

@@ -69,19 +69,20 @@ class WayHome:
     """What can fail back to a region that has returned.
 
     Attributes:
-        production: the name of the production HSM.
+        production: the name of the production HSM; empty if only a primary was lost.
         groups: the failover groups whose primary was there, as that region reports them.
         hsm: the original HSM, if another one has replaced it.
     """
 
     region: str
-    production: str
+    production: str = ""
     groups: Sequence[FailoverGroup] = ()
     hsm: HsmResource | None = None
 
     def describe(self) -> Iterator[str]:
         """Yield the stage, and each change that failing back makes."""
-        yield f"{Stage.FAIL_BACK.heading}. Wait until {self.region} has been stable for a day."
+        stage = Stage.FAIL_BACK.heading if self.production else "The old primary is back"
+        yield f"{stage}. Wait until {self.region} has been stable for a day."
         if self.hsm:
             home = self.hsm.name
             yield (

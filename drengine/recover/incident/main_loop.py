@@ -31,6 +31,7 @@ from drengine.recover.incident.switch_hsms import (
 )
 from drengine.recover.planner.directions import DirectionNeeded, NoKnownOutage
 from drengine.recover.planner.options import CATCH_UP, TAKE_OVER
+from drengine.recover.planner.other_outages import turn_to_lost_primary
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.history.recoveries import IncidentRunKind
 
@@ -77,6 +78,8 @@ def _take_next_action(session: RecoverySession) -> bool:
     if action is NextAction.READ_HEALTH:
         session.health[recovery.run] = read_health(session, recovery)
         return True
+    if recovery.is_over and action is not NextAction.SWITCH_LATE and not session.driven_runs:
+        turn_to_lost_primary(session.request.watch)
     if action is NextAction.IMPORT:
         session.import_run(next(known.run for known in runs if not known.is_here))
         return True

@@ -19,16 +19,15 @@ from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.fail_over import is_primary
 from drengine.common.azure_ids import group_of, is_same_id, region_key
 from drengine.common.canonical_json import Json
-from drengine.common.errors import DrError, JournalDamaged
+from drengine.common.errors import DrError
 from drengine.common.ids import RunId
 from drengine.common.text import format_names
-from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.run import RunStatus
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.backup_folders import primary_url
-from drengine.estate.recovery.purpose import CHECKS_FAILOVER, actions_of
 from drengine.estate.recovery.region_stages import Stage, WayHome
 from drengine.host.connect import SignedIn
+from drengine.recover.incident.failover_runs import find_open_way_home
 from drengine.recover.incident.follow_up import ids_not_left_out
 from drengine.recover.incident.next_action import current_runs
 from drengine.recover.incident.one_run import start_plan
@@ -155,21 +154,7 @@ async def _find_groups_away(azure: SignedIn, past: PastRun, region: str) -> list
 
 
 def _find_open_failover(session: RecoverySession, region: str) -> RunId | None:
-    """Return this machine's open run that fails groups over to the region, and isn't a test."""
-    with session.home.open(only_reads=True) as store:
-        for row in store.roots(routine=False, only_open=True):
-            with suppress(JournalDamaged):  # an unrelated, damaged run must not block a recovery
-                leads_there = _leads_to(store.first_record(row.run), region)
-                if leads_there and row.run_class == session.request.run_class:
-                    return row.run
-    return None
-
-
-def _leads_to(first_record: FirstRecord, region: str) -> bool:
-    """Whether a run is a planned failover that leaves its groups in the region."""
-    inputs = first_record["inputs"]
-    ends_there = region_key(str(inputs.get("to") or "")) == region and not inputs.get("fail_back")
-    return ends_there and CHECKS_FAILOVER in actions_of(first_record)
+    return find_open_way_home(session.home, session.request.run_class, region)
 
 
 def import_failover(session: RecoverySession, runs: Sequence[KnownRun]) -> Sequence[KnownRun]:

@@ -13,7 +13,7 @@ from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, utc_text
 from drengine.engine.state.tasks import CLOSURES
-from drengine.estate.recovery.purpose import PROVES_VAULT, actions_of
+from drengine.estate.recovery.purpose import is_whole_incident
 from drengine.evidence.corrective_actions_store import change_task
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
@@ -62,11 +62,11 @@ class TaskList:
         return [self._with_local_instructions(task) for task in tasks]
 
     def _list_tasks_of_vaults(self) -> Iterator[Task]:
-        """Yield what the repairs of vaults have left. They belong to no HSM's incident."""
+        """Yield what vaults' repairs and lost primaries have left, outside an HSM's incident."""
         store = self.index.store
         for row in reversed(store.roots(routine=False)):
             with suppress(JournalDamaged):  # `status` reports it; it must not hide other tasks
-                is_repair = PROVES_VAULT in actions_of(store.first_record(row.run))
+                is_repair = is_whole_incident(store.first_record(row.run))
                 if is_repair and row.run_class != RunClass.TABLETOP:
                     yield from self.index.view(row.run).checklist
 

@@ -12,7 +12,7 @@ from drengine.kit.kit import Kit
 from drengine.kit.revocations import read_revocations
 from drengine.present.focus import Focus
 from drengine.present.outages import StoreName, TenantOutage
-from drengine.present.watch import TenantWatch
+from drengine.present.watch import LIMIT_SECONDS, TenantWatch
 from drengine.runbook.types.known_inputs import as_names
 
 
@@ -55,3 +55,16 @@ def turn_to_other_outage(watch: TenantWatch | None, *, is_plain: bool) -> None:
         if is_plain and outage.store.name and outage.store not in watch.focus.stores:
             raise OtherOutage(outage)
     watch.turn_to()  # nothing is offered, so every outage is named
+
+
+def turn_to_lost_primary(watch: TenantWatch | None) -> None:
+    """Return unless one of the command's own groups has no primary, and its secondary has its key.
+
+    Raises:
+        OtherOutage: that group's, which comes before what is left of a finished recovery.
+    """
+    outages = watch.wait(LIMIT_SECONDS) if watch else []
+    troubled = {outage.store for outage in outages if not outage.group}
+    for outage in outages:
+        if outage.group and not outage.is_elsewhere and outage.store not in troubled:
+            raise OtherOutage(outage)

@@ -12,7 +12,7 @@ from drengine.engine.state.run import LEFT_OUT, RunStatus
 from drengine.estate.recovery.purpose import CHECKS_FAILOVER
 from drengine.estate.recovery.region_stages import AwaitedRegion, WayHome
 from drengine.estate.session_knowledge import IndexedHsm
-from drengine.recover.incident import new_outage, region_stages
+from drengine.recover.incident import failover_runs, new_outage, region_stages
 from drengine.recover.incident.next_action import Health
 from drengine.runs.history.recoveries import IncidentRunKind
 
@@ -33,8 +33,10 @@ def test_the_failback_of_an_hsm_announces_its_failovers_although_no_group_was_re
     ],
 )
 def test_only_a_failover_that_ends_in_the_region_is_the_way_home(monkeypatch, inputs, leads_home):
-    monkeypatch.setattr(region_stages, "actions_of", lambda _: {CHECKS_FAILOVER})
-    assert region_stages._leads_to({"inputs": inputs}, "westeurope") is leads_home
+    monkeypatch.setattr(failover_runs, "actions_of", lambda _: {CHECKS_FAILOVER})
+    monkeypatch.setattr(failover_runs, "_list_runs", lambda *_, **__: [("r", {"inputs": inputs})])
+    run = failover_runs.find_open_way_home(MagicMock(), "incident", "westeurope")
+    assert run == ("r" if leads_home else None)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,288 @@
+"""Offer and continue the failover of groups whose primary doesn't respond, and the way back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from drengine.cli import output
+from drengine.cli.asking import ask_yes
+from drengine.cli.layout import LabelRow, current_layout
+from drengine.cli.recover import show
+from drengine.cli.recover.chain_screen import LABEL_WIDTH
+from drengine.cli.recover.operator import TerminalOperator
+from drengine.cli.recover.vault import drive_and_record
+from drengine.cli.runs.write_plan import ask_incident_time, plan_cautions, save_plan, write_plan
+from drengine.cli.terminal import Terminal
+from drengine.common.canonical_json import Json
+from drengine.common.cautions import Audience, select_cautions
+from drengine.common.errors import GuardError, Locked
+from drengine.common.ids import RunId, root_of
+from drengine.common.shell import command
+from drengine.common.text import format_names, one_line
+from drengine.estate.azure_resources import FailoverGroup
+from drengine.estate.recovery.region_stages import WayHome
+from drengine.estate.recovery.rows import abbreviate
+from drengine.present.outages import TenantOutage
+from drengine.present.watch import TenantWatch
+from drengine.recover.incident.failover_runs import (
+    find_open_failovers,
+    find_open_way_home,
+    list_failover_plans,
+)
+from drengine.recover.incident.lost_primary import (
+    LOST_PRIMARY,
+    find_silent_primaries,
+    list_failovers,
+    read_groups_away,
+)
+from drengine.recover.incident.vault_run import cancel_if_unwanted
+from drengine.recover.planner.find_options import RecoverRequest
+from drengine.recover.planner.needed_people import describe_approvers
+from drengine.recover.planner.options import PLANNED_FAILOVER
+from drengine.recover.planner.reader import AzureReader
+from drengine.runbook.types.plan import Plan
+from drengine.runs.decisions.control import cancel_run
+from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.plans.from_kit import with_kit
+from drengine.runs.plans.make_plan import Planned, PlanRequest, make_plan
+from drengine.runs.status.view import read_run
+
+
+def recover_primary(
+    operator: TerminalOperator,
+    request: RecoverRequest,
+    watch: TenantWatch,
+    outage: TenantOutage,
+    *,
+    is_new: bool,
+    may_start: bool,
+) -> int:
+    """Continue the open failover of a group, or else offer one; return the exit code.
+
+    The offer includes the other groups that have lost their primary in the same region.
+    """
+    for plan in find_open_failovers(operator.home, request.run_class) if may_start else ():
+        if outage.group and outage.group.id.lower() in _list_group_ids(plan):
+            code = continue_failover(operator, request, plan, is_new=is_new)
+            if code is not None:
+                return code
+    groups = _choose_groups(operator, request, watch, outage)
+    watch.turn_to(outage.store, groups=[group.name for group in groups])
+    region = groups[0].partner_location
+    if operator.is_text:
+        _show_loss(operator, request, groups)
+    is_dialogue = operator.can_ask and not operator.has_start_flag
+    if not (is_dialogue or request.inputs.get("region")):  # silence alone proves nothing
+        declare = show.continue_command("--input", f"region={region}")
+        raise GuardError(
+            f"{outage.problem}; nothing was changed",
+            hint=f"Check Azure Service Health. If you can't wait for {region}, this plans the"
+            f" failover: {declare}",
+        )
+
+    inputs: dict[str, Json] = {"region": region, "failover_groups": [group.id for group in groups]}
+    has_store_outage = any(
+        other.store == outage.store and not other.group for other in watch.list_outages()
+    )
+    # With such an outage, the plan will most likely be refused.
+    if is_dialogue and not (has_store_outage or "incident_at" in request.inputs):
+        began = ask_incident_time(operator.home.clock().now_ms())
+        inputs |= {"incident_at": began} if began else {}
+    wanted = PlanRequest(
+        LOST_PRIMARY, request.run_class, inputs | {**request.inputs}, request.about
+    )
+    if request.kit:
+        wanted = with_kit(request.kit, wanted, use_shipped=request.use_shipped)
+    if not may_start:
+        write_plan(operator.home, wanted, operator.sign_in, operator.out, operator.output_format)
+        return 0
+    return _offer_failover(operator, request, wanted)
+
+
+def _list_group_ids(plan: Plan) -> set[str]:
+    return {group["survivor"]["group_id"].lower() for group in list_failovers(plan)}
+
+
+def _choose_groups(
+    operator: TerminalOperator, request: RecoverRequest, watch: TenantWatch, first: TenantOutage
+) -> list[FailoverGroup]:
+    """Return an outage's group, and those of the same region and team that no open run has."""
+    open_plans = find_open_failovers(operator.home, request.run_class)
+    taken = {group_id for plan in open_plans for group_id in _list_group_ids(plan)}
+    others = (row for row in watch.list_outages() if row.is_elsewhere == first.is_elsewhere)
+    own, *rest = (outage.group for outage in (first, *others) if outage.group)
+    taken.add(own.id.lower())
+    neighbors = (group for group in rest if group.partner_location == own.partner_location)
+    return [own, *(group for group in neighbors if group.id.lower() not in taken)]
+
+
+def _show_loss(
+    operator: TerminalOperator, request: RecoverRequest, groups: Sequence[FailoverGroup]
+) -> None:
+    banner = output.banner(str(request.run_class), lab=operator.home.lab is not None)
+    names = abbreviate([group.name for group in groups])
+    primaries = abbreviate([group.primary.rpartition("/")[2] for group in groups])
+    problem = f"The primary of the failover group {names} doesn't respond"
+    if len(groups) > 1:
+        problem = f"The primaries of the failover groups {names} don't respond"
+    headline = (
+        f"{banner}  {problem}: {primaries} in {groups[0].partner_location}. Applications may be"
+        " unable to write."
+    )
+    output.say_lines(current_layout().text(headline))
+
+
+def _offer_failover(
+    operator: TerminalOperator, request: RecoverRequest, wanted: PlanRequest
+) -> int:
+    """Plan the failover, show it beside waiting, and start it if a person declares the loss."""
+    home, reporter = operator.home, Terminal(operator.home)
+    planned = make_plan(home, wanted, operator.sign_in, reporter)
+    region = str(planned.plan.root.inputs["region"])
+    _turn_to_plan(request, planned.plan)
+    if operator.has_out:
+        save_plan(planned.plan, operator.out)
+    if operator.is_text:
+        rows = _describe_options(operator, planned, region)
+        output.say_lines(current_layout().labels(rows, label_width=LABEL_WIDTH))
+        cautions = list(plan_cautions(planned, home.clock().now_ms()))
+        if not operator.verbose:
+            cautions = select_cautions(cautions, Audience.OPERATOR)
+        show.show_cautions(cautions, in_full=operator.verbose or not operator.can_ask)
+    is_forced = any(group["data_loss"] for group in list_failovers(planned.plan))
+    failover = "a FORCED failover" if is_forced else "the failover"
+    question = f"Is {region} lost for longer than you can wait? Yes starts {failover}"
+    if not (operator.has_start_flag or ask_yes(question, default=None)):
+        output.say(f"Nothing was started. Next: {show.continue_command()}   # to decide again")
+        return 0
+    return _start_failover(operator, planned.plan)
+
+
+def _start_failover(operator: TerminalOperator, plan: Plan) -> int:
+    """Drive a plan. A run from before the loss, such as a stopped switch, must not block it."""
+    asked = {"", plan.run_id}
+    while True:
+        try:
+            return drive_and_record(operator, plan)
+        except Locked as error:
+            holder = root_of(RunId(error.holder or ""))
+            question = f"Run {holder} hasn't ended, and has reserved these instances. Cancel it?"
+            if holder in asked or not operator.agrees(question, unattended=False):
+                raise
+            asked.add(holder)
+            _cancel(operator, holder, f"it gives way to the run {plan.run_id}")
+
+
+def _cancel(operator: TerminalOperator, run: RunId, why: str) -> None:
+    home, reporter = operator.home, Terminal(operator.home)
+    with home.open() as store:
+        reason = f"cancelled in recover: {why}"
+        cancellation = cancel_run(home, store, run, ActingPerson(home.user), reason, reporter)
+    for change in cancellation.remaining_changes:
+        reporter.warning(f"⚠ Not undone: {change}")
+
+
+def _describe_options(operator: TerminalOperator, planned: Planned, region: str) -> list[LabelRow]:
+    groups = list_failovers(planned.plan)
+    moves: dict[str, list[str]] = {}
+    for group in groups:
+        how = "FORCED failover" if group["data_loss"] else "Failover without data loss"
+        moves.setdefault(how, []).append(f"{group['name']} to {group['members'][1]['name']}")
+    changes = [f"{how}: {abbreviate(names, 140)}." for how, names in moves.items()]
+    if not any(group["survivor"]["unproved"] for group in groups):
+        changes.append("Azure has just confirmed that each secondary can use its key.")
+    changes.append("Writes are possible about a minute after the approvals.")
+    skipped = planned.plan.summary["skipped"]
+    gates = (step.gate for step in planned.runbook.steps if step.gate and step.id not in skipped)
+    return [
+        ("Right now", f"Check Azure Service Health for {region}. Silence doesn't prove a loss."),
+        ("Fail over", changes),
+        ("Call now", ", ".join(describe_approvers(gate, operator.kit) for gate in gates)),
+        ("Or wait", f"That loses no data, but there is no primary until {region} is back."),
+    ]
+
+
+def _turn_to_plan(request: RecoverRequest, plan: Plan) -> None:
+    if request.watch:
+        names = (group["failover_group"] for group in list_failovers(plan))
+        stores = request.watch.focus.stores
+        request.watch.turn_to(*stores, groups=[name["name"] for name in names if name])
+
+
+def continue_failover(
+    operator: TerminalOperator, request: RecoverRequest, plan: Plan, *, is_new: bool
+) -> int | None:
+    """Drive an open failover, and return the exit code; None if the operator cancels it."""
+    home, reporter, run = operator.home, Terminal(operator.home), plan.run_id
+    _turn_to_plan(request, plan)
+    if cancel_if_unwanted(home, operator, reporter, request, run, is_new=is_new):
+        if any(other.run_id == run for other in find_open_failovers(home, request.run_class)):
+            operator.drive(run)  # only ends it
+        return None
+    if _cancel_after_return(operator, plan):
+        output.say(f"Run {run} is cancelled. It has sent no failover.")
+        return 0
+    names = abbreviate([group["name"] for group in list_failovers(plan)])
+    reporter.notice(f"Continuing run {run}, which fails over {names}.")
+    return drive_and_record(operator, run)
+
+
+def _cancel_after_return(operator: TerminalOperator, plan: Plan) -> bool:
+    """Offer to cancel a run that still waits for approvals, if all its primaries respond again."""
+    home, run = operator.home, plan.run_id
+    with home.open() as store:
+        has_begun = len(read_run(store, run).states) > 1
+    reader = AzureReader(home, operator.sign_in, Terminal(home))
+    if has_begun or find_silent_primaries(reader, plan):
+        return False
+    news = f"{plan.root.inputs['region']} responds again, so run {run} would fail nothing over."
+    reader.reporter.notice(news)
+    if not operator.agrees("Cancel that run?", unattended=False):
+        return False
+    _cancel(operator, run, "the primaries respond again")
+    return True
+
+
+def offer_way_home(
+    operator: TerminalOperator, request: RecoverRequest, *, may_ask: bool
+) -> int | None:
+    """Say which groups are still away after a lost primary, and offer those that can fail back.
+
+    Return the exit code; None if nothing was offered.
+    """
+    home, reporter = operator.home, Terminal(operator.home)
+    plans = list_failover_plans(home, request.run_class)
+    away = read_groups_away(AzureReader(home, operator.sign_in, reporter), plans, request.run_class)
+    for moved in (moved for moved in away if moved.obstacle):
+        state = f"{moved.group['name']} has its primary in {moved.group['to']} (run {moved.run})."
+        reporter.warning(one_line(f"⚠ {state} It can't fail back yet: {moved.obstacle}"))
+    regions = {str(plan.root.inputs.get("region")) for plan in plans.values()}
+    for region in sorted(regions - {moved.region for moved in away if moved.obstacle}):
+        if may_ask and (run := find_open_way_home(home, request.run_class, region)):
+            reporter.notice(f"The failback to {region} hasn't ended (run {run}).")
+            is_wanted = operator.agrees("Continue it?", unattended=False)
+            return drive_and_record(operator, run) if is_wanted else 0
+    ready = [moved.at_home for moved in away if moved.at_home]
+    if not ready:
+        return None
+    region = ready[0].location
+    way = WayHome(region, groups=[group for group in ready if group.location == region])
+    ids = [group.id for group in way.groups]
+    if not may_ask:
+        inputs = ["--input", f"to={region}", "--input", f"failover_groups={','.join(ids)}"]
+        plan = "drengine plan {} --class {} {} --out plan.json"
+        names = format_names([group.name for group in way.groups])
+        plan = command(plan, PLANNED_FAILOVER, request.run_class, inputs)
+        reporter.notice(f"{names} can fail back to {region}: {plan}")
+        return None
+    output.say_wrapped(way.describe(), err=True)
+    if not operator.agrees(f"Fail back to {region} now?", unattended=False):
+        return 0
+    values: dict[str, Json] = {"failover_groups": [*ids], "to": region}
+    values |= {"soak": request.inputs["soak"]} if "soak" in request.inputs else {}
+    wanted = PlanRequest(PLANNED_FAILOVER, request.run_class, values, request.about)
+    wanted = replace(with_kit(request.kit, wanted) if request.kit else wanted, follows_return=True)
+    planned = make_plan(home, wanted, operator.sign_in, reporter)
+    operator.show_follow_up(planned)
+    return drive_and_record(operator, planned.plan)
