@@ -99,7 +99,7 @@ class Estate:
             self.check()
 
     def shell(self, line: str, person: str = "olga") -> Shell:
-        answers = {"Start option": "y", "Is that region lost|Are its instances in": "y"}
+        answers = {"Start option": "y", "Is that region lost|Are the instances in": "y"}
         answers |= {"When did the incident|Enter if unknown": "", "location": "northeurope"}
         return Shell(self.environment(person), self.with_lab_values(line), self.folder, answers)
 
