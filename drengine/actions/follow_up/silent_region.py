@@ -35,13 +35,18 @@ def list_lost_members(recovery: PastRun, region: str) -> list[GroupMember]:
 async def is_region_silent(cloud: Cloud, recovery: PastRun, region: str) -> bool:
     """Return whether the region's HSM, or else each of its instances, fails to respond.
 
-    A refusal or a 404 is a response. If there is nothing to ask, the result is False.
+    An HSM that was replaced is asked only if the region has no instances: nothing needs it, and
+    it may return later than they do. A refusal or a 404 is a response. If there is nothing to ask,
+    the result is False.
     """
-    source = str(recovery.state.first_record["inputs"].get("source_hsm") or "")
-    hsm, _ = await try_read(cloud.hsms.find(source))
-    if hsm is not None and region_key(hsm.location) == region:
-        return isinstance(hsm, RecordedHsm)
-    return await _are_all_silent(cloud, list_lost_members(recovery, region))
+    inputs, members = recovery.state.first_record["inputs"], list_lost_members(recovery, region)
+    source = str(inputs.get("source_hsm") or "")
+    is_replaced = str(inputs.get("target_hsm") or source).lower() != source.lower()
+    if not (is_replaced and members):
+        hsm, _ = await try_read(cloud.hsms.find(source))
+        if hsm is not None and region_key(hsm.location) == region:
+            return isinstance(hsm, RecordedHsm)
+    return await _are_all_silent(cloud, members)
 
 
 async def _are_all_silent(cloud: Cloud, members: Sequence[GroupMember]) -> bool:

@@ -58,7 +58,7 @@ async def discover_original(ctx: StepContext) -> OriginalHsm:
     failovers: list[PlannedFailover] = [
         {**group, "to": ctx.values["location"], "data_loss": False}
         for group in groups
-        if group.get("failover_group") and _has_member_in(str(ctx.values["location"]), group)
+        if group.get("failover_group") and _has_secondary_in(str(ctx.values["location"]), group)
     ]
     original: OriginalHsm = {
         "alive": False,
@@ -78,8 +78,10 @@ async def discover_original(ctx: StepContext) -> OriginalHsm:
     return original
 
 
-def _has_member_in(region: str, group: PlannedGroup) -> bool:
-    regions = {region_key(str(member["location"])) for member in group["members"]}
+def _has_secondary_in(region: str, group: PlannedGroup) -> bool:
+    """Whether a group has to move to a region. Someone may have failed it back by hand."""
+    secondaries = (member for member in group["members"] if member["role"] != "Primary")
+    regions = {region_key(str(member["location"])) for member in secondaries}
     return region_key(region) in regions
 
 

@@ -24,7 +24,7 @@ def warn_of_secondaries(facts: JsonObject, ctx: RuleContext) -> Findings:
     findings = [finding for group in lost["failovers"] for finding in _judge_secondary(group)]
     for waiting in ctx.plan["lost_primaries"]["waiting"]:
         text = f"{waiting['name']} doesn't fail over in this run: {waiting['why']}"
-        findings.append(warn(_RULE, text, waiting["advice"]))
+        findings.append(warn(_RULE, text, waiting["advice"]).in_short())
     if alone := lost["alone"]:
         text = f"no failover partner was found for {format_names(alone)} in {lost['region']}"
         findings.append(warn(_RULE, f"{text}. This run doesn't restore the databases there"))

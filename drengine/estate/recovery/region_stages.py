@@ -65,6 +65,57 @@ class AwaitedRegion:
 
 
 @dataclass(frozen=True, slots=True)
+class RegionReturn:
+    """Which of the instances and the HSM that were lost with a region respond now.
+
+    Attributes:
+        replaced_hsm: the HSM that was lost, if another one has replaced it.
+        on_replaced_hsm: the responding instances whose TDE protector is still there.
+        was_forced: the recovery has forced a failover.
+    """
+
+    region: str
+    responding: Sequence[str] = ()
+    silent: Sequence[str] = ()
+    replaced_hsm: str = ""
+    on_replaced_hsm: Sequence[str] = ()
+    was_forced: bool = False
+
+    @property
+    def responding_instances(self) -> list[str]:
+        """Those of `responding` that are instances."""
+        return [name for name in self.responding if name != self.replaced_hsm]
+
+    @property
+    def needs_urgent_switch(self) -> bool:
+        """Whether an instance runs on the cached key of an HSM that doesn't respond."""
+        return bool(self.on_replaced_hsm) and self.replaced_hsm in self.silent
+
+    def describe(self) -> Iterator[str]:
+        """Yield the third stage with what responds, and then its warnings."""
+        stage = f"{Stage.REGION_BACK.heading}: {self.region} responds."
+        if self.silent:
+            stage = (
+                f"{Stage.REGION_BACK.heading} in part. Responding in {self.region}:"
+                f" {format_names(self.responding)}. Still silent: {format_names(self.silent)}."
+            )
+        yield f"{stage} A follow-up run connects and checks its consumers before you can fail back."
+        names = format_names(self.on_replaced_hsm)
+        if self.needs_urgent_switch:
+            yield (
+                f"⚠ Only a cached key of {self.replaced_hsm} is left on {names}. A secondary that"
+                " loses it must be reseeded, which destroys the writes that were never replicated."
+            )
+        elif self.replaced_hsm and self.responding_instances:
+            yield f"Still on {self.replaced_hsm}: {names or 'no instance that responds'}."
+        if self.was_forced and self.responding_instances:
+            yield (
+                f"⚠ Don't force a failover group back, or drop its databases in {self.region}: they"
+                " may have writes that were never replicated."
+            )
+
+
+@dataclass(frozen=True, slots=True)
 class WayHome:
     """What can fail back to a region that has returned.
 
@@ -91,8 +142,11 @@ class WayHome:
             )
             yield f"~ All consumers switch to {home}. {self.production} is kept, and still billed."
         names = format_names([group.name for group in self.groups])
+        if self.hsm and not names:
+            yield f"No group that failed over has its primary outside {self.region} now."
         if self.hsm:  # that runbook also moves the groups whose primary never was there
-            names = f"each failover group of {self.production} that has its secondary there"
+            others = f"failover group of {self.production} that has its secondary there"
+            names = f"{names}, and any other {others}" if names else f"any other {others}"
         if names:
             yield (
                 f"~ Planned failover to {self.region}: {names}. Connections drop briefly, and no"

@@ -17,6 +17,7 @@ from drengine.recover.incident.one_run import start_plan
 from drengine.recover.incident.region_stages import (
     agree_on_way_home,
     announce_failover,
+    announce_second_loss,
     fail_back,
     import_failover,
     read_way_home,
@@ -28,6 +29,7 @@ from drengine.recover.incident.switch_hsms import (
     ask_about_return,
     choose_direction,
     follow_direction,
+    is_blocked_by_switch,
 )
 from drengine.recover.planner.directions import DirectionNeeded, NoKnownOutage
 from drengine.recover.planner.options import CATCH_UP, TAKE_OVER
@@ -80,6 +82,7 @@ def _take_next_action(session: RecoverySession) -> bool:
         return True
     if recovery.is_over and action is not NextAction.SWITCH_LATE and not session.driven_runs:
         turn_to_lost_primary(session.request.watch)
+        announce_second_loss(session, recovery)
     if action is NextAction.IMPORT:
         session.import_run(next(known.run for known in runs if not known.is_here))
         return True
@@ -89,7 +92,7 @@ def _take_next_action(session: RecoverySession) -> bool:
         return follow_direction(session, direction)
     if action is NextAction.RESUME:
         return resume_run(session, next(known for known in runs if not known.is_over))
-    if not should_start_follow_up(session, action, now_ms):
+    if is_blocked_by_switch(session) or not should_start_follow_up(session, action, now_ms):
         return False
     return start_follow_up(session, action)
 

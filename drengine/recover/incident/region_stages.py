@@ -15,17 +15,20 @@ from drengine.actions.follow_up.compare_estate import declared_region
 from drengine.actions.follow_up.silent_region import list_lost_members
 from drengine.actions.key_use.ask_written_off import find_responding
 from drengine.actions.key_use.instances import as_instance
+from drengine.actions.key_use.key_users import is_outage
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.fail_over import is_primary
+from drengine.common.addresses import NamedHsm
 from drengine.common.azure_ids import group_of, is_same_id, region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError
+from drengine.common.gather import each
 from drengine.common.ids import RunId
 from drengine.common.text import format_names
 from drengine.engine.state.run import RunStatus
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.backup_folders import primary_url
-from drengine.estate.recovery.region_stages import Stage, WayHome
+from drengine.estate.recovery.region_stages import RegionReturn, Stage, WayHome
 from drengine.host.connect import SignedIn
 from drengine.recover.incident.failover_runs import find_open_way_home
 from drengine.recover.incident.follow_up import ids_not_left_out
@@ -68,28 +71,65 @@ def announce_failover(session: RecoverySession, plan: Plan) -> None:
         session.reporter.notice(f"{Stage.FAIL_OVER.heading}. Next: {Stage.PROTECT.value}.")
 
 
-def announce_return(session: RecoverySession, recovery: KnownRun) -> None:
-    """Name the third stage, if an instance or the replaced HSM responds in the lost region."""
+def read_region_return(session: RecoverySession, recovery: KnownRun) -> RegionReturn | None:
+    """Ask each instance and the HSM of a finished recovery's lost region; None without one."""
     past = _read_past(session, recovery)
     region = declared_region(past, ()) if past else ""
-    if past is None or not region or _is_settled(session, session.runs):
+    if past is None or not region:
+        return None
+    names = {member["id"]: member["name"] for member in list_lost_members(past, region)}
+    was_forced = bool(names and past.plan["lost"]["forced"])
+    subjects = names | {hsm: hsm for hsm in filter(None, [recovery.replaces])}
+
+    async def read(azure: SignedIn) -> RegionReturn:
+        suffix = azure.identity.hsm_suffix
+        responding = await find_responding(azure.cloud, subjects, suffix)
+        instances = sorted(responding & names.keys()) if recovery.replaces else []
+        reads = await each(lambda member: try_read(azure.cloud.sql.protector(member)), instances)
+        old_hsm = NamedHsm(recovery.source, suffix)
+        on_old_hsm = [
+            names[instance]
+            for instance, (protector, _) in zip(instances, reads, strict=True)
+            if protector is None or old_hsm.holds(protector.uri)  # unknown isn't "switched"
+        ]
+        return RegionReturn(
+            region,
+            responding=[name for subject, name in subjects.items() if subject in responding],
+            silent=[name for subject, name in subjects.items() if subject not in responding],
+            replaced_hsm=recovery.replaces,
+            on_replaced_hsm=on_old_hsm,
+            was_forced=was_forced,
+        )
+
+    return session.fresh_reader().read(recovery.source, read)
+
+
+def announce_return(session: RecoverySession, returned: RegionReturn) -> None:
+    """Name the third stage, if something responds in the lost region and isn't settled yet."""
+    if not returned.responding:
         return
+    if returned.needs_urgent_switch or not _is_settled(session, session.runs):
+        for line in returned.describe():
+            session.reporter.notice(line)
+
+
+def announce_second_loss(session: RecoverySession, recovery: KnownRun) -> None:
+    """Say that instances of a lost region are down, although a follow-up run has found it back."""
+    past = _read_past(session, recovery)
+    region = declared_region(past, ()) if past else ""
+    tenant = session.request.watch.tenant if session.request.watch else None
+    if not (past and region and tenant) or len(session.runs) == 1:
+        return
+    failed = {path for path, error in tenant.errors.items() if is_outage(error)}
     members = list_lost_members(past, region)
-    subjects = [*(member["id"] for member in members), *filter(None, [recovery.replaces])]
-    responding = session.fresh_reader().read(
-        recovery.source,
-        lambda azure: find_responding(azure.cloud, subjects, azure.identity.hsm_suffix),
-    )
-    if not responding:
-        return
-    session.reporter.notice(
-        f"{Stage.REGION_BACK.heading}: {region} responds. A follow-up run connects and checks its"
-        " consumers first. You can fail back after that."
-    )
-    if members and past.plan["lost"]["forced"]:
+    down = [member["name"] for member in members if member["id"].lower() in failed]
+    with session.home.open(only_reads=True) as store:
+        protection = protection_of(store, recovery.run)
+    if down and protection.found and not protection.awaited.region:
         session.reporter.warning(
-            f"⚠ Don't force a failover group back, or drop its databases in {region}: they may have"
-            " writes that were never replicated."
+            f"⚠ {region} is down again: no response from {format_names(down)}. The keys are in"
+            f" {recovery.later_production or recovery.target}, and what is left of the recovery"
+            " waits for that region."
         )
 
 
@@ -106,8 +146,11 @@ def read_way_home(session: RecoverySession, runs: Sequence[KnownRun]) -> WayHome
     recovery = runs[0]
     production = recovery.later_production or recovery.target
 
-    async def read(azure: SignedIn) -> WayHome:
-        way = WayHome(region, production, await _find_groups_away(azure, past, region))
+    async def read(azure: SignedIn) -> WayHome | None:
+        groups = await _find_groups_away(azure, past, region)
+        if groups is None:  # a failback needs the instances, even if the HSM is back
+            return None
+        way = WayHome(region, production, groups)
         if production == recovery.source:
             return way
         hsm, _ = await try_read(azure.cloud.hsms.find(recovery.source))
@@ -117,6 +160,8 @@ def read_way_home(session: RecoverySession, runs: Sequence[KnownRun]) -> WayHome
         return replace(way, hsm=hsm) if responds else way
 
     way = session.fresh_reader().read(production, read)
+    if way is None:
+        return None
     return way if way.hsm or way.groups or _find_open_failover(session, region) else None
 
 
@@ -135,8 +180,13 @@ def _is_settled(session: RecoverySession, runs: Sequence[KnownRun]) -> bool:
     return all(part.is_whole_comparison or part.kind in needless for part in protection.missing)
 
 
-async def _find_groups_away(azure: SignedIn, past: PastRun, region: str) -> list[FailoverGroup]:
-    """Return the groups whose primary was in the region, and whose secondary is there now."""
+async def _find_groups_away(
+    azure: SignedIn, past: PastRun, region: str
+) -> list[FailoverGroup] | None:
+    """Return the groups whose primary was in the region, and whose secondary is there now.
+
+    The result is None if the region doesn't show them.
+    """
     lost = list_lost_members(past, region)
     if not lost:
         return []
@@ -145,9 +195,11 @@ async def _find_groups_away(azure: SignedIn, past: PastRun, region: str) -> list
     }
     primaries = [as_instance(member) for member in lost if member["id"] in moved]
     views, _ = await try_read(azure.cloud.sql.failover_groups(primaries))
+    if views is None:
+        return None
     return [
         view
-        for view in views or ()
+        for view in views
         if not is_primary(view)
         and any(is_same_id(view.secondary, former.id) for former in primaries)
     ]

@@ -17,7 +17,7 @@ from drengine.engine.state.run import RunStatus
 from drengine.estate.azure_resources import HsmResource
 from drengine.estate.hsm.production import HsmSuccession
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, EARLIER_RECOVERIES
-from drengine.estate.recovery.region_stages import Stage
+from drengine.estate.recovery.region_stages import RegionReturn, Stage
 from drengine.evidence.report.outcome import incident_losses, loss_lines
 from drengine.host.home import Home
 from drengine.kit.kit import Kit
@@ -45,7 +45,12 @@ from drengine.recover.incident.follow_up import plan_follow_up
 from drengine.recover.incident.left_behind import read_warnings, record_differences
 from drengine.recover.incident.next_action import NextAction, newest_attempt
 from drengine.recover.incident.one_run import cancel_and_warn, finish_abandoned_run, start_plan
-from drengine.recover.incident.region_stages import announce_return, find_lost_region, read_way_home
+from drengine.recover.incident.region_stages import (
+    announce_return,
+    find_lost_region,
+    read_region_return,
+    read_way_home,
+)
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.directions import Direction
 from drengine.recover.planner.stranded_consumers import Stranded
@@ -101,15 +106,53 @@ def ask_about_return(session: RecoverySession, recovery: KnownRun) -> Direction 
     session.has_asked_about_return = True
     recovery = _find_last_move(session, recovery)
     question = read_return(session.fresh_reader(), recovery)
-    if question or not (recovery.replaces or session.driven_runs):
-        announce_return(session, recovery)
+    returned = read_region_return(session, recovery)
+    is_urgent = bool(returned and returned.needs_urgent_switch)
+    if returned and (question or is_urgent or not session.driven_runs):
+        announce_return(session, returned)
     if question is None:
-        return None
+        return _offer_switch_without_old_hsm(session, recovery, returned) if returned else None
     if recovery.source != recovery.target:
         session.returned_hsm = recovery.source
     if direction := choose_direction(session, question.problem, question.directions):
         return direction
     raise GuardError(f"{question.problem}; nothing more was changed", hint=question.hint)
+
+
+def _offer_switch_without_old_hsm(
+    session: RecoverySession, recovery: KnownRun, returned: RegionReturn
+) -> Direction | None:
+    """Offer to switch the instances that respond, while their HSM doesn't. No switch needs it."""
+    old, new = recovery.source, recovery.target
+    if returned.needs_urgent_switch:
+        names = format_names(returned.on_replaced_hsm)
+        question = f"Switch {names} to {new} now? Its missing private endpoints are created first."
+    elif returned.responding_instances and (runs := _open_switches(session, old, new)):
+        question = f"Run {runs[0]} has yet to verify the switch to {new}. Continue it?"
+    else:
+        return None
+    if not session.operator.agrees(question, unattended=False):
+        raise GuardError(
+            f"the switch from {old} to {new} isn't finished; nothing more was changed",
+            hint="Don't restart, scale or fail over those instances. Run this command again soon.",
+        )
+    session.returned_hsm = old
+    return Direction(f"Continue with {new}", source=old, target=new, continues=True)
+
+
+def is_blocked_by_switch(session: RecoverySession) -> bool:
+    """Return whether an open switch has reserved what a follow-up run needs, and say so."""
+    old, new = session.runs[0].source, session.runs[0].target
+    runs = [*_open_switches(session, old, new), *_open_switches(session, new, old)]
+    if not runs or session.runs[-1].is_protected:
+        return False
+    text = (
+        "⚠ Run {} switches consumers between {} and {}, and hasn't ended, so no follow-up run can"
+        " start. When its instances respond, run this command again at a terminal. To give it up"
+        " instead: drengine cancel {} --reason TEXT"
+    )
+    session.reporter.warning(command(text, runs[0], old, new, runs[0]))
+    return True
 
 
 def _find_last_move(session: RecoverySession, recovery: KnownRun) -> KnownRun:
