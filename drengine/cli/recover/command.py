@@ -288,7 +288,7 @@ def _create_report(planner: TerminalPlanner, request: RecoverRequest, vault: str
     run_class = [] if request.run_class is RunClass.INCIDENT else ["--class", request.run_class]
     hsm = named_hsm(request)[0]
     watch = create_watch(planner.home, sign_in, request.kit, hsm, vault, request.inputs)
-    return OutageReport(watch, auth, run_class)
+    return OutageReport(watch, auth, run_class, is_text=planner.is_text)
 
 
 def _offer_hsm(

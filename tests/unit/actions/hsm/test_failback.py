@@ -86,12 +86,15 @@ class Hsms:
 
 def group(name: str, *regions: str) -> dict[str, Any]:
     fog = {"name": name} if len(regions) > 1 else None
-    return {"name": name, "failover_group": fog, "members": [{"location": one} for one in regions]}
+    roles = zip(regions, ("Primary", "Secondary"), strict=False)
+    members = [{"location": region, "role": role} for region, role in roles]
+    return {"name": name, "failover_group": fog, "members": members}
 
 
 GROUPS = [
     group("returns", "northeurope", "westeurope"),
     group("elsewhere", "northeurope", "francecentral"),
+    group("failed back by hand", "westeurope", "northeurope"),
     group("alone", "westeurope"),
 ]
 
@@ -136,7 +139,7 @@ def test_where_the_original_is_gone_the_plan_names_the_place_of_the_new_one():
     )
 
 
-def test_only_failover_groups_with_an_instance_in_the_old_region_return():
+def test_only_failover_groups_with_their_secondary_in_the_old_region_return():
     (returns,) = planned(LIVING)["failovers"]
     assert (returns["name"], returns["to"], returns["data_loss"]) == (
         "returns",

@@ -20,7 +20,7 @@ from drengine.runs.history.recoveries import IncidentRunKind
 def test_the_failback_of_an_hsm_announces_its_failovers_although_no_group_was_read():
     original: Any = SimpleNamespace(name="prod")
     offer = " ".join(WayHome("westeurope", "prod2", groups=(), hsm=original).describe())
-    assert "Planned failover to westeurope: each failover group" in offer
+    assert "Planned failover to westeurope: any other failover group" in offer
 
 
 @pytest.mark.parametrize(
