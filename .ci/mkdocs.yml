@@ -105,6 +105,7 @@ nav:
       - runbooks/mhsm-standby-catch-up.md
       - runbooks/mhsm-standby-refresh.md
       - runbooks/mhsm-standby-takeover.md
+      - runbooks/sqlmi-lost-primary.md
       - runbooks/sqlmi-planned-failover.md
       - runbooks/sqlmi-repoint.md
       - runbooks/sqlmi-reseed-group.md

@@ -7,6 +7,7 @@ estates: $(READY)
 	@[ -x build/azure-cli/bin/az ] || sh .ci/conformance
 	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --seeds $(ESTATES) --seed $(FIRST) $(ESTATES_ARGS)
 	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --trips; }
+	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates.primary_trips; }
 
 # The incidents that once showed a fault.
 estates-stored:

@@ -9,6 +9,7 @@ what `next_action` decides:
     later_cause   offer a triage for a cause that a run has found after its gate
     follow_up     protect the estate again
     new_outage    notice that the recovered HSM has failed, too
+    lost_primary  read what can fail back after a lost primary, whose runs `failover_runs` finds
     switch_hsms   bring all consumers onto one HSM after a lost region has returned
 
 `index.open_index` lists the incidents of the state directory and the kit, and `summary` describes

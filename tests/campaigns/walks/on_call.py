@@ -25,8 +25,8 @@ from drengine.runs.status.view import RunView
 OPERATOR, APPROVERS = "olga", ("ines", "ivan")
 _ROLES = "incident-commander,security-officer,hsm-administrator,database-owner"
 _SIGN = ("--passphrase", "env:PASS")
-_OFFER = r"\[y/N\]"
-_IS_REGION_LOST = r"(?i)region lost|lost, too|Are its instances in|lost for longer"
+_OFFER = r"\[y/N\]|Yes starts"
+_IS_REGION_LOST = r"(?i)region lost|lost, too|Are its instances in|lost for longer(?!.*Yes starts)"
 _READING_SECONDS = 45
 """How long a person stays at a question, or at a waiting run, until it names each outage."""
 _STEP_MS = 60_000
