@@ -62,7 +62,7 @@ def format_details(readiness: HsmReadiness, layout: Layout) -> list[str]:
 
 def _split_findings(readiness: HsmReadiness) -> tuple[list[Todo], list[FindingGroup]]:
     """Return the reads that a lost region may explain, and the other findings by cause."""
-    unanswered = find_unanswered_reads(readiness.todo)
+    unanswered = find_unanswered_reads(readiness.todo, readiness.last.subjects)
     return unanswered, group_findings(todo for todo in readiness.todo if todo not in unanswered)
 
 

@@ -268,11 +268,10 @@ def _is_the_outage(warning: DeviationFacts, facts: EvidenceFacts) -> bool:
 
 def _only_sums_up(note: DeviationFacts, facts: EvidenceFacts) -> bool:
     """Whether a note sums up a transcript that is clean, or of which a gate has warned later."""
-    if not note.text.startswith("the transcript holds") or "no blob was made" in note.text:
-        return False
+    if note.summed_up <= 1:  # the first finding only says that the transcript verifies
+        return note.summed_up == 1
     later = (other for other in facts.deviations if other.run == note.run and other.seq > note.seq)
-    is_clean = ";" not in note.text  # each warning would follow a semicolon
-    return is_clean or any(other.text.startswith("CEREMONY: ") for other in later)
+    return any(other.finding_rule == "CEREMONY" for other in later)
 
 
 def count_real_deviations(facts: EvidenceFacts) -> int:

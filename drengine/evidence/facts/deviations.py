@@ -6,14 +6,14 @@ whose clock differed too much from the dates in the services' responses.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import reduce
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from drengine.common.canonical_json import JsonObject
-from drengine.common.json_values import text, texts
+from drengine.common.earlier_wordings import without_output
+from drengine.common.json_values import mapping, text, texts
 from drengine.common.traits import Trait
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.notes import NOTED, TIMES
@@ -23,11 +23,11 @@ from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import REPAIRED, RunState, RunStatus, unverified_operator
 from drengine.estate.recovery.outside_work import observation_in, outside_work_in
 from drengine.evidence.facts.decisions import Deciders
+from drengine.evidence.facts.earlier_deviations import parse_outage_effect
 from drengine.evidence.facts.json_fields import clock_offsets_ms, error_text, findings, moment
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, EvidenceFacts
 from drengine.evidence.outside_text import describe_outside_work
 from drengine.evidence.text import duration
-from drengine.runbook.command_output import without_output
 from drengine.runbook.types.findings import Severity
 
 VIRTUAL: Final = "virtual time went back"
@@ -74,17 +74,10 @@ def is_planned_skip(deviation: DeviationFacts) -> bool:
 REGION_LOST: Final = "region lost"
 """The kind under which reports combine the reads that failed while a region was lost."""
 
-_FAILED_READ: Final = re.compile(
-    r"(?:inventory|hand-back|users): (?P<effect>[^:]+): (?:[^:]+: \S+ answered 50[234]\b[^;]*"
-    r"|Azure didn't show all resources while \S+ was lost)"
-)
-"""These warnings have Azure's response only as text. Any other stays a deviation of its own."""
-
 
 def effect_of_lost_region(deviation: DeviationFacts, facts: EvidenceFacts) -> str:
     """Return what a read that failed while a region was lost has left open; else empty."""
-    match = _FAILED_READ.fullmatch(deviation.text)
-    return match["effect"] if match and facts.lost_region else ""
+    return parse_outage_effect(deviation.text) if facts.lost_region else ""
 
 
 def has_unverified_operator(facts: EvidenceFacts) -> bool:
@@ -134,6 +127,8 @@ class DeviationLog:
             resolvable = record.type not in _NEED_NO_RESOLUTION
             self._add(kind, step, record, describe(record), needs_resolution=resolvable)
             self._amend_last(_reason(record), is_routine=_is_routine(record))
+            if record.type is R.NOTE:
+                self._note_transcript(record)
         self._note_warnings(step, record)
         self._note_unverified_operator(record)
         if last is not None:
@@ -200,10 +195,13 @@ class DeviationLog:
         """Set the resolution of the step's deviations that have none yet."""
         # Attempt 1 is no retry, so the caller's text "tried again" would be wrong.
         if record.type is R.STEP_BEGUN and record.body.get("attempt") == 1:
-            resolution = f"begun again in record {record.seq}"
+            resolution = "begun again"
+        place = "" if record.type in _PERSON_RESOLVES else f" in record {record.seq}"
         for index in self._unresolved_by_step.pop(step, []):
             if not self.recorded[index].resolution:
-                self.recorded[index] = replace(self.recorded[index], resolution=resolution)
+                self.recorded[index] = replace(
+                    self.recorded[index], resolution=resolution + place, resolved_by=resolution
+                )
 
     def _note_reopening(self, before: RunState | None, record: Record) -> None:
         """Resolve the run's own open deviations when a new process continues the run.
@@ -216,7 +214,7 @@ class DeviationLog:
         if before.status is RunStatus.RUNNING:
             wording = "the process that drove the run ended without recording a stop"
             self._add("process ended", _RUN, record, wording)
-        self._resolve(_RUN, f"the run was taken up again in record {record.seq}", record)
+        self._resolve(_RUN, "the run was taken up again", record)
 
     def _note_approval(self, step: str, record: Record) -> None:
         """Add a deviation for an approval by the run's initiator, and for a break-glass one."""
@@ -245,16 +243,21 @@ class DeviationLog:
             if finding.severity == Severity.WARN and (step, wording) not in self._warned:
                 self._warned.add((step, wording))
                 self._add("warning", step, record, wording, needs_resolution=False)
-                self._amend_last(finding.message, finding.traits)
+                self._amend_last(finding.message, traits=finding.traits, finding_rule=finding.rule)
 
-    def _amend_last(
-        self, message: str, traits: tuple[Trait, ...] = (), *, is_routine: bool = False
-    ) -> None:
+    def _note_transcript(self, record: Record) -> None:
+        """Mark the newest deviation if it is a note about a ceremony's transcript."""
+        checks = findings(record.body, "")
+        if not checks or checks[0].rule != "ceremony":
+            return
+        is_summary = _note_text(record) == "; ".join(check.message for check in checks)
+        has_blob = mapping(record.body.get("facts")).get("blob")
+        summed_up = len(checks) if is_summary and has_blob else 0
+        self._amend_last(_note_text(record), finding_rule=checks[0].rule, summed_up=summed_up)
+
+    def _amend_last(self, message: str, **members: Any) -> None:
         """Give the newest deviation the members that only some kinds have."""
-        last = self.recorded[-1]
-        self.recorded[-1] = replace(
-            last, message=without_output(message), traits=traits, is_routine=is_routine
-        )
+        self.recorded[-1] = replace(self.recorded[-1], message=without_output(message), **members)
 
 
 def _is_routine(record: Record) -> bool:
@@ -304,11 +307,15 @@ def _describe_new_generation(record: Record) -> str:
     return f"{_why(record)}; approvals and deliveries of these steps are void"
 
 
+def _note_text(record: Record) -> str:
+    if ignored := text(record.body.get("ignored")):
+        return f"{ignored!r} from {record.actor} was ignored: {_why(record)}"
+    return _why(record)
+
+
 def _describe_note(record: Record) -> str:
     """Return a note's text with its findings, and with the signal that was ignored, if any."""
-    wording = _why(record)
-    if ignored := text(record.body.get("ignored")):
-        wording = f"{ignored!r} from {record.actor} was ignored: {wording}"
+    wording = _note_text(record)
     details = [f"{finding.rule}: {finding.message}" for finding in findings(record.body, "")]
     if details:
         wording += f" ({'; '.join(details)})"
@@ -392,7 +399,7 @@ _NEED_NO_RESOLUTION: Final = (
 
 
 def _describe_retry(record: Record) -> str:
-    return f"tried again: attempt {record.body.get('attempt')} in record {record.seq}"
+    return f"tried again: attempt {record.body.get('attempt')}"
 
 
 def _person_says(claim: str) -> Wording:
@@ -404,29 +411,23 @@ def _person_says(claim: str) -> Wording:
     return wording
 
 
-def _in_record(event: str) -> Wording:
-    """Return a function that describes a record as `<event> in record <number>`."""
-
-    def wording(record: Record) -> str:
-        return f"{event} in record {record.seq}"
-
-    return wording
-
-
 _RESOLVES: Final[Mapping[R, Wording]] = {
     R.STEP_BEGUN: _describe_retry,
-    R.PROBE_PRESENT: _in_record("a check found it done"),
-    R.PROBE_IN_PROGRESS: _in_record("a check found the operation running"),
-    R.DOUBT_CLEARED: _in_record("absent after the quiet period, twice; allowed again"),
-    R.OUTCOME_UNKNOWN: _in_record("no check could show it; became an unknown outcome"),
+    R.PROBE_PRESENT: lambda _: "a check found it done",
+    R.PROBE_IN_PROGRESS: lambda _: "a check found the operation running",
+    R.DOUBT_CLEARED: lambda _: "absent after the quiet period, twice; allowed again",
+    R.OUTCOME_UNKNOWN: lambda _: "no check could show it; became an unknown outcome",
     R.OUTCOME_FOUND: _person_says("it took effect"),
     R.OUTCOME_ABSENT: _person_says("it took no effect"),
-    R.GATE_REQUESTED: _in_record("asked again"),
-    R.DELIVERY_REQUESTED: _in_record("asked again"),
-    R.STEP_SUCCEEDED: _in_record("the step succeeded"),
-    R.RUN_CONTINUED: _in_record("continued"),
+    R.GATE_REQUESTED: lambda _: "asked again",
+    R.DELIVERY_REQUESTED: lambda _: "asked again",
+    R.STEP_SUCCEEDED: lambda _: "the step succeeded",
+    R.RUN_CONTINUED: lambda _: "continued",
 }
 """Type of record -> the function that says how it resolves the open deviations of its step."""
+
+_PERSON_RESOLVES: Final = (R.OUTCOME_FOUND, R.OUTCOME_ABSENT)
+"""Their resolution ends with a person's words, and not with the record's number."""
 
 
 # The clocks of the hosts that drove a run

@@ -333,6 +333,9 @@ class DeviationFacts:
         level: its severity: `high`, `medium` or `low`.
         message: of a warning or a cancel, `text` without the rule's id or the actor.
         is_routine: it is recorded like a deviation, but a reader learns nothing from it.
+        finding_rule: that of a warning, or of the findings in a note about a transcript.
+        summed_up: how many findings such a note repeats, if the transcript led to a blob.
+        resolved_by: `resolution` without the number of its record.
     """
 
     kind: str
@@ -347,6 +350,9 @@ class DeviationFacts:
     message: str = field(default="", metadata={"stored": False})
     traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
     is_routine: bool = field(default=False, metadata={"stored": False})
+    finding_rule: str = field(default="", metadata={"stored": False})
+    summed_up: int = field(default=0, metadata={"stored": False})
+    resolved_by: str = field(default="", metadata={"stored": False})
 
 
 @dataclass(frozen=True, slots=True)
@@ -614,6 +620,11 @@ class Criterion:
     statement: str
     holds: Holds
     detail: str
+
+    @property
+    def reason(self) -> str:
+        """The criterion as one of the verdict's reasons."""
+        return f"{self.id} {self.holds}: {self.statement} ({self.detail})"
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,12 +13,12 @@ from drengine.evidence.text import join_names, utc
 
 _LATE_MS: Final = 120_000
 _ACT_BY_DEVIATION: Final = {
-    "run cancelled": "cancelled the run",
-    "run paused": "paused the run",
+    "run cancelled": "cancelled {}",
+    "run paused": "paused {}",
     "rollback asked": "asked for the rollback",
     "step skipped": "left a step out",
-    "taken over": "took the run over",
-    "handed over": "handed the run over",
+    "taken over": "took {} over",
+    "handed over": "handed {} over",
 }
 _OPENED: Final = "opened a share of the security domain"
 HOLDS_SHARE: Final = "holds a share, by the register"
@@ -78,9 +78,10 @@ def people_of(facts: EvidenceFacts) -> tuple[Participation, ...]:
             parts.append(replace(part, signed=bool(delivery.keyid), page=delivery.page))
     for deviation in facts.deviations:
         if deviation.actor != "engine" and deviation.kind in _ACT_BY_DEVIATION:
-            did = _ACT_BY_DEVIATION[deviation.kind]
-            if name := child_names(facts).get(deviation.run):
-                did = did.replace("the run", f"the run of {name}")
+            name = child_names(facts).get(deviation.run)
+            did = _ACT_BY_DEVIATION[deviation.kind].format(
+                f"the run of {name}" if name else "the run"
+            )
             parts.append(_part(deviation.actor, "operator", did, deviation.at.at_ms))
     parts += _marked_done_parts(facts)
     parts.sort(key=lambda part: part.at_ms or 0)

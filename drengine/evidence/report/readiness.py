@@ -38,6 +38,7 @@ from drengine.estate.consumers.named_servers import SERVER_KEY
 from drengine.estate.differences import failover_needs
 from drengine.estate.differences.check_snapshot import PROTECTED
 from drengine.estate.differences.replacement import REPLACED
+from drengine.estate.earlier_findings import SEE_ADVICE, names_standby, points_to_advice
 from drengine.estate.recovery.loss_forecast import Forecast, LossForecast
 from drengine.estate.recovery.purpose import TAKES_INVENTORY, Purpose, purpose_of, steps_that
 from drengine.evidence.text import utc
@@ -47,7 +48,6 @@ from drengine.runbook.types.runbook import RunClass
 _UNKNOWN_IF_INFO: Final = (GAP, CONSUMER_KEY)
 """The rules whose remarks say that a consumer may be missed, or may lack its key."""
 
-_SEE_ADVICE: Final = "; see the recommendations."
 """Ends a note that repeats the beginning of a recommendation, for a summary that hides those."""
 
 _BACKUP_LINES: Final = {
@@ -166,7 +166,7 @@ class ReadinessCheck:
         open_gaps: what can't be read, accepted or not, as `compare_with_previous` has tracked it.
             None until a check has shown what that is.
         subjects: the message of a gap -> the data from which its id is derived; the message of a
-            consumer without its key -> the consumer's kind and name.
+            consumer without its key -> the consumer's kind and name; other findings' `SUBJECT`.
         exceptions: the losses that "ready" doesn't cover, according to this check's what-if.
         blocked_after: those of these losses whose recovery is blocked.
         advice: those of `known` that are only recommendations, which a summary may leave out.
@@ -278,7 +278,7 @@ class HsmReadiness:
     @property
     def known(self) -> tuple[str, ...]:
         """The lines that are shown but aren't findings: unreadable kit, acceptances and remarks."""
-        remarks = (remark for remark in self.remarks if not remark.endswith(_SEE_ADVICE))
+        remarks = (remark for remark in self.remarks if not points_to_advice(remark))
         return (*self.unknown, *(accepted.sentence for accepted in self.accepted), *remarks)
 
     @property
@@ -325,11 +325,12 @@ class HsmReadiness:
         """
         last = self.last
         refreshed = {name for name, at_ms in refreshes.items() if at_ms > last.ended_ms}
-        findings = [
-            todo
-            for todo in self.todo
-            if todo.rule != STANDBY or refreshed.isdisjoint(todo.message.lower().split())
-        ]
+
+        def is_refreshed(todo: Todo) -> bool:
+            standby = last.subjects.get(todo.message)
+            return standby in refreshed if standby else names_standby(todo.message, refreshed)
+
+        findings = [todo for todo in self.todo if todo.rule != STANDBY or not is_refreshed(todo)]
         if now_ms - last.at_ms > check_every_ms and not last.is_recovery:
             text = f"the last check is of {utc(last.at_ms)}"
             advice = (
@@ -541,7 +542,7 @@ def read_check(records: Iterable[Record]) -> ReadinessCheck:
                     elif finding["rule"] == failover_needs.RULE:
                         advice.append(remarks[-1])
                         # A summary hides advice, but must show what may stop a recovery.
-                        remarks.append(f"{finding['message']}{_SEE_ADVICE}")
+                        remarks.append(f"{finding['message']}{SEE_ADVICE}")
                     has_unknowns |= finding["rule"] in _UNKNOWN_IF_INFO
                 else:
                     todo.append(_as_todo(finding))

@@ -21,6 +21,7 @@ from markupsafe import Markup
 
 import drengine
 from drengine.common.canonical_json import JsonObject, digest, plain
+from drengine.common.earlier_wordings import without_output
 from drengine.common.installation import build_name, template_folder
 from drengine.common.shell import line_for_lab, text_for_lab
 from drengine.common.text import visible
@@ -77,7 +78,6 @@ from drengine.evidence.report.summary import (
     uncounted_remarks,
 )
 from drengine.evidence.report.times import describe_times_back, find_detection, rows_beside_times
-from drengine.runbook.command_output import without_output
 
 _LARGE_ESTATE_RUNS: Final = 10
 _MOST_ROWS: Final = 100

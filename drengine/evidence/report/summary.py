@@ -5,12 +5,12 @@ Every sentence is built from the facts, for people who read only one page.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.common.earlier_wordings import without_output
 from drengine.common.json_values import mapping, text
 from drengine.common.text import format_count
 from drengine.common.times import instant_ms
@@ -28,6 +28,7 @@ from drengine.evidence.facts.deviations import (
     has_unverified_operator,
     level_of,
 )
+from drengine.evidence.facts.earlier_deviations import quotes_remark
 from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.proofs import has_checked_consumers
 from drengine.evidence.facts.times import LAST_CHECK, LAST_CONSUMER, LAST_FAILOVER, LAST_SEARCH
@@ -56,7 +57,6 @@ from drengine.evidence.report.results import (
 )
 from drengine.evidence.report.times import describe_downtime
 from drengine.evidence.text import cut, duration, join_names, minute
-from drengine.runbook.command_output import without_output
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
@@ -97,7 +97,7 @@ _LAST_EVENTS: Final = {
     LAST_FAILOVER: "The last failover group had a writable primary",
     LAST_SEARCH: "The last consumer was confirmed",
 }
-_RECORD_NUMBER: Final = re.compile(r" in record \d+")
+
 _CLOCK_TOLERANCE_MS: Final = 1_000
 """The `Date` header of a response has only whole seconds."""
 
@@ -681,7 +681,9 @@ def happenings_of(facts: EvidenceFacts) -> tuple[Happening, ...]:
             is_in_time = Trait.PAST_AUTO_HEAL not in deviation.traits
             resolved_text = online_again if is_count and is_in_time else ""
             levels.append("low" if resolved_text else level_of(deviation))
-            resolution = _RECORD_NUMBER.sub("", deviation.resolution) or resolved_text or resolution
+            resolution = (
+                deviation.resolved_by or deviation.resolution or resolved_text or resolution
+            )
         first = repeats[0]
         happenings.append(
             Happening(
@@ -723,21 +725,23 @@ def _deviation_text(deviation: DeviationFacts, facts: EvidenceFacts) -> str:
     """Return what happened, without the id of the rule that warned."""
     if deviation.kind == REGION_LOST:
         return describe_failed_reads(facts)
-    if deviation.kind == "warning":
-        return deviation.message
-    return deviation.text.partition(" (ceremony: ")[0]  # a transcript's findings repeat its note
+    # The findings of a note about a transcript repeat that note.
+    return (
+        deviation.message
+        if deviation.kind == "warning" or deviation.finding_rule
+        else deviation.text
+    )
 
 
 def uncounted_remarks(facts: EvidenceFacts) -> list[str]:
     """Return the deviations in the ceremonies' transcripts that `happenings_of` doesn't quote."""
     quoted = [happening.told for happening in happenings_of(facts)]
-    remarks = []
-    for remark in (remark for ceremony in facts.ceremonies for remark in ceremony.deviations):
-        # A gate shortens a long remark, and doesn't name drengine as its author.
-        ending = f": {remark[:MAX_DEVIATION_LENGTH].removeprefix('drengine: ')}"
-        if not any(text.endswith((ending, f": {remark}")) for text in quoted):
-            remarks.append(remark)
-    return remarks
+    remarks = (remark for ceremony in facts.ceremonies for remark in ceremony.deviations)
+    return [
+        remark
+        for remark in remarks
+        if not any(quotes_remark(text, remark, MAX_DEVIATION_LENGTH) for text in quoted)
+    ]
 
 
 def _deviation_place(

@@ -34,6 +34,7 @@ class Overview:
         notes: label -> its sentences; a label may have none.
         counts: how many consumers have their key, and how many databases are online.
         urgent: the failover group listeners through which applications can't connect now.
+        headline_parts: the result and the protection, which are on two lines if one is too short.
     """
 
     headline: str
@@ -43,6 +44,7 @@ class Overview:
     notes: Mapping[str, Sequence[str]]
     jobs: Sequence[Job]
     urgent: Sequence[str]
+    headline_parts: tuple[str, str] = ("", "")
 
     def plain_lines(self) -> list[str]:
         """Return everything but the jobs, for a display without tables."""
@@ -111,6 +113,12 @@ def build_overview(view: RunView, ended: RunResult) -> Overview | None:
         notes={label: [one_line(text) for text in notes[label] if text] for label in notes},
         jobs=jobs,
         urgent=ended.listeners,
+        headline_parts=(
+            ", ".join(filter(None, (judgement.verdict, judgement.reservation))),
+            " as of ".join(filter(None, (judgement.standing.protection, judgement.standing.as_of)))
+            if judgement.standing.protection
+            else "",
+        ),
     )
 
 
@@ -145,8 +153,8 @@ def _list_details(facts: EvidenceFacts, ended: RunResult, judgement: Judgement) 
         return list(outcome.lasting_lines(remainder))
     remainder = replace(remainder, databases=(), lost_copies=(), database_looks=())
     # The verdict's reasons begin with the id of their criterion, which is a detail.
-    unmet = {criterion.id: outcome.describe_unmet(criterion) for criterion in facts.criteria}
-    reasons = (unmet.get(reason.partition(" ")[0], reason) for reason in ended.reasons)
+    unmet = {criterion.reason: outcome.describe_unmet(criterion) for criterion in facts.criteria}
+    reasons = (unmet.get(reason, reason) for reason in ended.reasons)
     return [*outcome.headline(facts), *outcome.details(remainder), *reasons]
 
 

@@ -16,6 +16,7 @@ from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import RunStatus
 from drengine.engine.state.run import StepStatus as S
 from drengine.engine.state.tasks import UNTIL_SEARCHED
+from drengine.estate.recovery.earlier_tasks import is_about_gap
 from drengine.estate.recovery.outcome import (
     KeyCount,
     LossFacts,
@@ -317,11 +318,13 @@ def _without_searched_scopes(facts: EvidenceFacts, view: RunView) -> EvidenceFac
     if facts.users is None:
         return facts
     ended = [
-        task.record.text
+        task.record
         for task in view.checklist
         if task.is_done and task.checked_at and UNTIL_SEARCHED in task.record.kinds
     ]
-    gaps = tuple(gap for gap in facts.users.gaps if not any(gap in text for text in ended))
+    gaps = tuple(
+        gap for gap in facts.users.gaps if not any(is_about_gap(task, gap) for task in ended)
+    )
     return replace(facts, users=replace(facts.users, gaps=gaps))
 
 

@@ -11,6 +11,7 @@ from typing import Final
 from drengine.actions.rules.sql import INACCESSIBLE
 from drengine.common.canonical_json import JsonObject
 from drengine.common.clock import Clock
+from drengine.common.earlier_wordings import is_done_note
 from drengine.common.ids import RunId, root_of
 from drengine.common.json_values import mapping, objects, text, texts
 from drengine.common.text import one_line
@@ -659,7 +660,7 @@ class RunFollower:
     def _find_unsigned_ticks(self) -> None:
         """Store in the view which "task done" notes lack a required operator's signature."""
         view = self.view
-        ticks = [note for note in view.notes if str(note.body["why"]).startswith(done_text(""))]
+        ticks = [note for note in view.notes if is_done_note(str(note.body["why"]))]
         if ticks:
             from drengine.runs.history.task_closures import unsigned_ticks  # noqa: PLC0415 - as above
 

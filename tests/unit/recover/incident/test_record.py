@@ -125,7 +125,7 @@ def test_each_deviation_of_a_ceremony_is_listed_once(incident_home, tmp_path, ha
     remarks = ("drengine: no witness", "Ann: the door was open")
     ceremony = CeremonyFacts("ab" * 32, "contribute", ("Ann", "Ben"), "", (), False, remarks)
     summary = f"the transcript holds: combined, 2 contributed; 2 deviations: {remarks[0]}"
-    recorded = [("note", f"{summary} (ceremony: {summary})", "")]
+    recorded = [("note", f"{summary} (ceremony: {summary})", summary)]
     for remark in ("no witness", remarks[1]) if has_gate else ():
         message = f"deviation from the key ceremony's rules: {remark}"
         recorded.append(("warning", f"CEREMONY: {message}", message))
@@ -140,6 +140,8 @@ def test_each_deviation_of_a_ceremony_is_listed_once(incident_home, tmp_path, ha
             text=text,
             resolution="",
             message=message,
+            finding_rule="ceremony" if kind == "note" else "CEREMONY",
+            summed_up=2 if kind == "note" else 0,
         )
         for seq, (kind, text, message) in enumerate(recorded)
     )
