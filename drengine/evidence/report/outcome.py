@@ -342,7 +342,14 @@ def count_present_databases(
     uncounted = {name.lower() for name in without_key} - counted
     without = tuple(name for name in count.without if name.lower() in uncounted)
     online, total = comparison.databases_online, comparison.databases
-    return DatabaseCount(online, total, 0, without, on_partner=comparison.databases_on_partner)
+    present = DatabaseCount(online, total, 0, without, on_partner=comparison.databases_on_partner)
+    # A comparison lists no databases of servers, but counts a server with one that is inaccessible.
+    statuses = recovery.users.server_databases.values() if recovery.users else ()
+    has_all_keys = comparison.key_count is not None and not comparison.key_count.is_partial
+    if not (has_all_keys and all(map(is_online, statuses))):
+        return present
+    servers = len(statuses)
+    return present._replace(online=online + servers, total=total + servers, on_servers=servers)
 
 
 def has_lost_nothing(facts: EvidenceFacts) -> bool:
