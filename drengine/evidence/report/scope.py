@@ -46,24 +46,28 @@ def find_scope(runs: Sequence[EvidenceFacts]) -> Scope:
     changed = list(list_changed_resources(requests))
     moved = (failover for facts in runs for failover in facts.failovers if failover.is_sent)
     changed += [ResourceFacts(_FAILOVER_GROUP, failover.group) for failover in moved]
-    known = [resource for facts in runs for resource in _list_read_resources(facts)]
+    unreached = {name.lower() for facts in runs for name in _list_unreached(facts)}
+    known = [resource for facts in runs for resource in _list_read_resources(facts, unreached)]
     changed_keys = {(resource.type, resource.name.lower()) for resource in changed}
     checked = (read for read in known if (read.type, read.name.lower()) not in changed_keys)
     subscriptions = {resource.subscription for resource in (*changed, *known)} - {""}
     return Scope(_name_by_type(changed), _name_by_type(checked), sorted(subscriptions))
 
 
-def _list_read_resources(facts: EvidenceFacts) -> Iterator[ResourceFacts]:
+def _list_unreached(facts: EvidenceFacts) -> list[str]:
+    """Name what plans have only from an inventory or from a partner, or what people left out."""
+    lost = (failover.from_instance for failover in facts.failovers if failover.is_forced)
+    return [*left_out(facts), *facts.recovery_times.written_off, *lost]
+
+
+def _list_read_resources(facts: EvidenceFacts, unreached: set[str]) -> Iterator[ResourceFacts]:
     if facts.is_talk:
         return
     for name, store_type in _STORE_INPUTS.items():
         is_created_by_run = name == "target_hsm" and "hsm.create" in _list_actions(facts)
         if text(facts.inputs.get(name)) and not is_created_by_run:
             yield ResourceFacts(store_type, text(facts.inputs[name]))
-    unreached = (*left_out(facts), *facts.recovery_times.written_off)
-    unreached += tuple(move.from_instance for move in facts.failovers if move.is_forced)
-    excluded = {name.lower() for name in unreached}
-    yield from (planned for planned in facts.resources if planned.name.lower() not in excluded)
+    yield from (planned for planned in facts.resources if planned.name.lower() not in unreached)
     yield from (ResourceFacts(MANAGED_INSTANCE, row.instance) for row in facts.databases)
     yield from (ResourceFacts(_FAILOVER_GROUP, failover.group) for failover in facts.failovers)
 

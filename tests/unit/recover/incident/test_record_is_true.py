@@ -128,7 +128,7 @@ def test_a_drill_names_its_missing_fields_in_one_line(incident_home, record_of):
     story = recovery_stories.recover(Story(incident_home.store, make_plan()))
     record = record_of(story, ended_drill="mhsm-full-recovery", purpose="training")
     assert "this drill: reference, corrective actions, sign-off, next test." in text_of(record)
-    assert "record-commands\"" not in render_record(record.runs[0], record)
+    assert 'record-commands"' not in render_record(record.runs[0], record)
 
 
 def test_the_facts_are_laid_out_as_by_earlier_releases(begin, record_of):
