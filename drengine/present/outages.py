@@ -10,7 +10,7 @@ from typing import Any
 from drengine.common.shell import NextCommand, next_command
 from drengine.common.text import format_count
 from drengine.common.times import instant_ms
-from drengine.estate.access.chain import CauseKind
+from drengine.estate.access.chain import AccessChain, CauseKind, Link, LinkState
 from drengine.estate.access.reading import Barrier, KeyRead
 from drengine.estate.azure_resources import Consumer, FailoverGroup
 from drengine.estate.consumers.auto_heal import earliest_deadline_ms
@@ -234,7 +234,17 @@ def list_unread(tenant: TenantReading) -> list[str]:
         has_gap = reading.store is None or roles_unread or any(key.unread for key in reading.keys)
         if has_gap and reading.consumers and not reading.is_hsm_lost:
             names.append(store.name)
+        elif not has_gap:
+            names += [
+                chain.consumer.name for chain in store.diagnosis.chains if _is_in_doubt(chain)
+            ]
     return list(dict.fromkeys(names))
+
+
+def _is_in_doubt(chain: AccessChain) -> bool:
+    """Whether a consumer's permission is unknown, as if only a group may give it."""
+    is_unread = chain.links[Link.ROLE].state is LinkState.UNREAD
+    return is_unread and chain.access.can_be_granted and not chain.lacks_key
 
 
 def _name_scope(path: str) -> str:

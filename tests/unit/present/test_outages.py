@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from support.access_readings import NOW, healthy
 from support.tenant_readings import renamed, tenant_of, with_version
-from support.vault_readings import healthy_vault
+from support.vault_readings import healthy_vault, with_settings
 
 from drengine.cli.recover.saved_result import list_unconfirmed, list_written_off, with_present
 from drengine.common.errors import AzureError
@@ -89,6 +89,11 @@ def test_a_store_that_only_this_machine_cannot_read_is_unread_and_not_silent(
 ):
     tenant = tenant_of(unanswered(ONE, barrier, is_transient=is_transient))
     assert (kinds_of(list_outages(tenant)), list_unread(tenant)) == (expected, ["kv1"])
+
+
+def test_a_consumer_that_only_a_group_may_give_its_permission_is_unread():
+    tenant = tenant_of(with_settings(ONE, policies={"group": {"keys": ["all"]}}))
+    assert (list_outages(tenant), list_unread(tenant)) == ([], ["mi-1"])
 
 
 def test_a_group_without_a_primary_is_broken_for_the_scan_too():
