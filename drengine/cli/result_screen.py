@@ -27,8 +27,9 @@ def render_result(
     _, colour = HEALTH_SYMBOLS[overview.health]
     style = partial(apply_style, fg=colour, bold=True)
     verdict = layout.text(f"{banner}  {style(overview.headline)}")
-    result, _, protection = overview.headline.rpartition("; ")
-    if result and len(verdict) > 1:  # a line break must not part "not" from "protected"
+    result, protection = overview.headline_parts
+    # A line break must not part "not" from "protected".
+    if result and protection and len(verdict) > 1:
         verdict = layout.text(f"{banner}  {style(result + ';')}", f"  {style(protection)}")
     notes = [
         *overview.notes.items(),

@@ -171,7 +171,9 @@ def _describe_repair(
         cautions.append(Caution(Cause.UNCHECKED_SCOPE, INCOMPLETE_SEARCH))
     if operator.asks_gates:
         cautions.append(Caution(Cause.UNSIGNED_APPROVALS, "Without a kit, approvals are unsigned."))
-    has_databases = any(kind_of(chain.consumer.type).has_databases for chain in vault.diagnosis.affected)
+    has_databases = any(
+        kind_of(chain.consumer.type).has_databases for chain in vault.diagnosis.affected
+    )
     gates = (step.gate for step in planned.runbook.steps if step.gate)
     approvers = [describe_approvers(gate, operator.kit) for gate in gates]
     return OptionsScreen(
