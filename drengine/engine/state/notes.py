@@ -87,6 +87,7 @@ class LossCause:
 
     Attributes:
         changed_at, changed_by: UTC text and the caller; empty if the log has no change.
+        resource: the id under which the log has it.
     """
 
     problem: str
@@ -94,6 +95,7 @@ class LossCause:
     changed_at: str = ""
     changed_by: str = ""
     is_deletion: bool = False
+    resource: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +151,7 @@ class FoundLoss:
                 text(cause.get("changed_at")),
                 text(cause.get("changed_by")),
                 is_deletion=cause.get("is_deletion") is True,
+                resource=text(cause.get("resource")),
             )
             for cause in objects(recorded.get("causes"))
         )

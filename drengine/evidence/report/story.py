@@ -190,4 +190,6 @@ def _describe_change(cause: LossCause) -> str:
     # The log doesn't say which property was written, so the last change may be another one.
     verb = "deleted" if cause.is_deletion else "last changed"
     by = f" by {cause.changed_by}" if cause.changed_by else ""
-    return f" Azure's activity log has the resource as {verb} on {minute(changed_ms)}{by}."
+    resource = "/".join(cause.resource.split("/")[-2:]) or "the resource"
+    when = minute(changed_ms)
+    return f" According to Azure's activity log, {resource} was {verb} on {when}{by}."

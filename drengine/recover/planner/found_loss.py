@@ -46,5 +46,9 @@ def add_causes(
     for cause in diagnosis.causes:
         names = tuple(consumer.name for consumer in cause.consumers)
         change = changes.get(cause.resource) or ResourceChange("", "", is_deletion=False)
-        causes.append(LossCause(cause.problem, names, change.at, change.by, change.is_deletion))
+        causes.append(
+            LossCause(
+                cause.problem, names, change.at, change.by, change.is_deletion, cause.resource
+            )
+        )
     return replace(loss, causes=tuple(causes))
