@@ -40,7 +40,6 @@ from drengine.estate.consumers.key_users import KeyUsers, gap_text, key_and_vers
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.runbook.types.plan import CloudIdentity
 
-SQL_KINDS: Final = (MANAGED_INSTANCE, SQL_SERVER)
 _AT_ONCE: Final = 16
 
 
@@ -58,10 +57,9 @@ class VaultSearch:
 
 
 async def search_vaults(
-    cloud: Cloud, where: CloudIdentity, now_ms: int, *, name: str, only_sql: bool = False
+    cloud: Cloud, where: CloudIdentity, now_ms: int, *, name: str
 ) -> VaultSearch:
     """Read one vault with its consumers, even if nothing uses it."""
-    del only_sql
     users = await find_users(cloud, replace(where, hsm_suffix=where.vault_suffix), name)
     resources = [
         describe_instance(user.instance, user.protector.uri, [row.uri for row in user.rows])
@@ -206,7 +204,7 @@ async def _find_copies(
     """Return the versions in other vaults that SQL has linked under the ids of purged ones."""
     rows: list[InstanceKey] = []
     for access in consumers:
-        if access.resource.type in SQL_KINDS:
+        if access.resource.type in (MANAGED_INSTANCE, SQL_SERVER):
             owners = cloud.sql if access.resource.type == MANAGED_INSTANCE else cloud.consumers
             with suppress(AzureError):  # the remedy then names no copy
                 rows += await owners.keys(access.resource.id)

@@ -562,11 +562,7 @@ def verdict_of(
         success, late, failure = Verdict.FINISHED, Verdict.FINISHED_LATE, Verdict.NOT_RECOVERED
     else:
         success, late, failure = Verdict.FINISHED, Verdict.FINISHED_LATE, Verdict.NOT_DONE
-    failed_criteria = [
-        f"{criterion.id} {criterion.holds}: {criterion.statement} ({criterion.detail})"
-        for criterion in criteria
-        if criterion.holds.counts_against
-    ]
+    failed_criteria = [criterion.reason for criterion in criteria if criterion.holds.counts_against]
     missed_objectives = [
         _describe_miss(objective)
         for objective in objectives

@@ -10,6 +10,7 @@ from campaigns.estates.truth import User, Version, read_truth
 from drengine.lab.accidents import list_consumers
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.vaults import stored_name
+from drengine.lab.consumers import services
 from drengine.lab.hsm import keystore, network, roles, state
 from drengine.lab.http_messages import LabFault
 from drengine.lab.sql import state as sql
@@ -27,7 +28,22 @@ def read_broken_links(home: Path, now_ms: int, *, is_sql_trusted: bool) -> Broke
             user.name: frozenset(_list_broken(tx, user, is_sql_trusted=is_sql_trusted))
             for user in users
         }
+        for _, resource in tx.find(services.KIND):
+            if "names" in resource:
+                links[resource["name"]] = frozenset(_list_broken_of_mention(tx, resource["names"]))
     return {name: broken for name, broken in links.items() if broken}
+
+
+def _list_broken_of_mention(tx: Tx, uri: str) -> Iterator[str]:
+    """A mention has no role, and names a key that may be broken."""
+    _, _, host, _, key, number = uri.split("/")
+    store = host.partition(".")[0]
+    name = stored_name(store) if store in vault_truth.read_vaults(tx) else store
+    yield "role"
+    if tx.require(state.HSM, name, LookupError(name))["phase"] == state.DELETED:
+        yield "hsm"
+    if not _is_usable(tx, (name, key, number)):
+        yield "key"
 
 
 def _list_broken(tx: Tx, user: User, *, is_sql_trusted: bool) -> Iterator[str]:

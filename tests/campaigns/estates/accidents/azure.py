@@ -99,9 +99,8 @@ class AccidentAzure(Azure):
 
     def read_broken_links(self) -> BrokenLinks:
         """Return what is to be repaired."""
-        return {
-            name: links for name, links in self.read_all_links().items() if name != self.revoked
-        }
+        broken = self.read_all_links().items()
+        return {name: links for name, links in broken if name not in (self.revoked, MENTION)}
 
     def read_all_links(self) -> BrokenLinks:
         is_trusted = self.settings["sql_is_trusted_service"]
