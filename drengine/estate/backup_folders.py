@@ -6,11 +6,13 @@ The start of a name is not enough: `mhsm-prod-dr-…` is not a backup of the HSM
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
 from drengine.common.shell import command
+from drengine.common.times import DAY_MS
 from drengine.estate.inventory import BackupContainerEntry, BackupEntry, Inventory
 
 FOLDER_START: Final = "mhsm-"
@@ -27,6 +29,7 @@ _SECONDARY: Final = "-secondary"
 _TIMESTAMP: Final = re.compile(r"[0-9]{14,17}")
 _SECOND_DIGITS: Final = 14
 _MOST_REPORTED: Final = 50
+_COMPARED_MS: Final = 4 * DAY_MS
 
 
 def folder_prefix(hsm_name: str) -> str:
@@ -132,6 +135,36 @@ def recorded_folders(inventory: Inventory) -> list[str]:
     if isinstance(reported, list):
         folders.update(map(str, reported))
     return sorted(filter(folder_time_ms, folders), key=_started_ms)
+
+
+def complete_folders(inventory: Inventory) -> list[str]:
+    """Return `recorded_folders` without those that a failed backup seems to have left."""
+    sizes = {
+        str(backup.get("folder")): backup["size"]
+        for backup in _listed_backups(inventory)
+        if isinstance(backup.get("size"), int)
+    }
+    leftovers = find_leftovers(sizes)
+    return [folder for folder in recorded_folders(inventory) if folder not in leftovers]
+
+
+def find_leftovers(sizes: Mapping[str, int]) -> set[str]:
+    """Return the folders that a recovery wouldn't choose, given the size of each.
+
+    Azure doesn't mark a folder as complete. So one counts as a leftover if it is empty, or less
+    than half as large as one of the same HSM's last three backups or last four days.
+    """
+    leftovers = set()
+    earlier_by_hsm: dict[str, list[str]] = {}
+    for folder in sorted(sizes, key=_started_ms):
+        earlier = earlier_by_hsm.setdefault(folder.lower().rpartition("-")[0], [])
+        since_ms = _started_ms(folder) - _COMPARED_MS
+        recent = earlier[bisect_left(earlier, since_ms, key=_started_ms) :]
+        largest = max((sizes[name] for name in (*earlier[-3:], *recent)), default=0)
+        if not sizes[folder] or 2 * sizes[folder] < largest:
+            leftovers.add(folder)
+        earlier.append(folder)
+    return leftovers
 
 
 def _started_ms(folder: str) -> int:

@@ -12,7 +12,7 @@ from typing import Final, TypedDict
 
 from drengine.common.times import HOUR_MS
 from drengine.estate.azure_resources import KeyVersion
-from drengine.estate.backup_folders import folder_time_ms, recorded_folders
+from drengine.estate.backup_folders import complete_folders, folder_time_ms
 from drengine.estate.differences.inventory_losses import version_id
 from drengine.estate.inventory import Inventory
 from drengine.recover.planner.key_coverage import KeyInUse
@@ -53,7 +53,7 @@ class BackupReading:
 
         A check takes its inventory even if its backup has failed, so the creation time counts, too.
         """
-        times_ms = [folder_time_ms(folder) or 0 for folder in recorded_folders(inventory)]
+        times_ms = [folder_time_ms(folder) or 0 for folder in complete_folders(inventory)]
         backup_ms = max([earlier_backup_ms, *times_ms])
         has_no_backup = not backup_ms and (inventory.get("backup_container") or {}).get("listed")
         recorded = set(map(version_id, inventory.get("keys") or ()))

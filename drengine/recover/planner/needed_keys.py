@@ -12,9 +12,9 @@ from drengine.common.text import format_names
 from drengine.estate.azure_resources import KeyVersion, key_entry
 from drengine.estate.backup_folders import (
     account_of,
+    complete_folders,
     folder_time_ms,
     recorded_container,
-    recorded_folders,
 )
 from drengine.estate.consumers.key_state import DISABLED
 from drengine.estate.consumers.key_users import APPLICATION, KeyUsers, key_of_role
@@ -274,7 +274,7 @@ def _advise_on_restore(
 
 def _find_last_backup(key: UnusableKey, hsm: str, inventory: Inventory) -> str:
     """Return the last recorded backup with all needed versions of a key; empty if none is known."""
-    folders = backups_for(hsm, recorded_folders(inventory), lineage_of(inventory)).usable
+    folders = backups_for(hsm, complete_folders(inventory), lineage_of(inventory)).usable
     oldest_first = list(reversed(folders))
     backups = {
         version_id(entry): last_backup_with(entry, oldest_first)
