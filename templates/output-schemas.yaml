@@ -304,17 +304,22 @@ objects:
     due: boolean - False, because --if-due found that the standby needs no refresh.
 
   Scan:
-    ok: boolean - Whether there are no findings. The exit code is then 0, and otherwise 10.
+    ok: boolean - Whether there are no findings. Without --fail-on, the exit code is then 0, and otherwise 10.
     lab: boolean - Whether it read a lab instead of Azure.
     scanned_ms: integer - When it began.
     subscriptions: integer - How many subscriptions were searched completely.
     stores: KeyStore[] - The HSMs and vaults that resources refer to.
+    instances: ScannedInstance[] - Every managed instance in the scope.
     findings: ScanFinding[] - What is broken, would hurt later, or wasn't checked, in that order.
     ignored: ScanFinding[] - The findings that --ignore has accepted.
     notes: string[] - Limits of the scan that don't affect the exit code.
     present: Present - The outages. Each document of `recover` has this key, too.
     requests: RequestKind[] - Each kind of request, once for each outcome.
     next: string[] - Suggested shell commands for people, with comments.
+  ScannedInstance:
+    id: string - Its resource id.
+    name: string - Its name.
+    state: =covered|=stopped|=service-managed|=unread - Whether it is among the consumers of a store, or else why not.
   KeyStore:
     name: string - Its name, in lower case.
     type: =hsm|=vault - Whether it is a Managed HSM or a Key Vault vault.

@@ -27,12 +27,14 @@ from drengine.estate.api_versions import (
     LOCKS_API,
     NETWORK_API,
     PRIVATE_DNS_API,
+    RESOURCES_API,
     ROLE_SCHEDULES_API,
     ROLES_API,
     SQL,
 )
 
 _VERSIONS: Final = {
+    "/subscriptions": RESOURCES_API,
     "microsoft.sql/locations": SQL.newest,
     "microsoft.sql/managedinstances": SQL.newest,
     "microsoft.authorization/locks": LOCKS_API,

@@ -192,6 +192,7 @@ _EXPECTED_COMMANDS: Final = {
 
 ON_WINDOWS: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("join", "approve", "reject", "ceremony", "verify", "explain", "rules"), ()),
+    "scan": (),
     "approval": ("sign", "show"),
     "key": ("init", "show", "trust"),
     "evidence": ("check", "review"),

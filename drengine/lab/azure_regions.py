@@ -54,6 +54,24 @@ _WITHOUT_HSMS: Final = {
     "Switzerland": ("Switzerland West",),
 }
 
+_PAIRS: Final = (
+    *("eastasia southeastasia", "australiacentral australiacentral2", "canadacentral canadaeast"),
+    *("australiaeast australiasoutheast", "northeurope westeurope", "francecentral francesouth"),
+    *("germanywestcentral germanynorth", "centralindia southindia", "japaneast japanwest"),
+    *("koreacentral koreasouth", "norwayeast norwaywest", "southafricanorth southafricawest"),
+    *("swedencentral swedensouth", "switzerlandnorth switzerlandwest", "uaenorth uaecentral"),
+    *("uksouth ukwest", "centralus eastus2", "eastus westus", "northcentralus southcentralus"),
+    *("westcentralus westus2", "centraluseuap eastus2euap"),
+)
+PAIRED_WITH: Final = {
+    **dict(pair.split() for pair in _PAIRS),
+    **dict(pair.split()[::-1] for pair in _PAIRS),
+    "brazilsouth": "southcentralus",
+    "westindia": "southindia",
+    "westus3": "eastus",
+}
+"""A region -> its pair. The last three are paired in one direction only."""
+
 
 def region_key(text: str) -> str:
     """Return a region's short name, given its short name or its display name."""

@@ -5,7 +5,7 @@ No failed read is raised: it is in the result's `errors`, or makes a link unread
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -14,12 +14,14 @@ from typing import Final, TypeVar
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations
 from drengine.actions.access.read_hsm import read_keys, read_roles
 from drengine.actions.key_use.key_users import find_users, is_outage
+from drengine.actions.vaults.manager_keys import list_versions, with_manager_keys
 from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedHsm
-from drengine.common.azure_ids import group_of, part_of_id
+from drengine.common.azure_ids import group_of, part_of_id, region_key, subscription_of
+from drengine.common.canonical_json import digest
 from drengine.common.errors import AzureError, Throttled
-from drengine.common.gather import each
+from drengine.common.gather import each, gather
 from drengine.common.times import DAY_MS, instant_ms, utc_text
 from drengine.estate.access.reading import (
     AccessReading,
@@ -36,6 +38,7 @@ from drengine.estate.azure_resources import (
     Instance,
     InstanceKey,
     KeyLoss,
+    KeyVersion,
     Vault,
     find_named,
 )
@@ -43,8 +46,10 @@ from drengine.estate.consumers.auto_heal import earliest_start_ms
 from drengine.estate.consumers.database_listing import find_refusal
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import KeyUsers, gap_text
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.estate.consumers.outage import date_losses, first_loss, newest_outage
+from drengine.estate.differences.serving import Replication, judge_replication
+from drengine.estate.hsm.settings import DiagnosticSetting
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.present.reading import (
     KeyUser,
@@ -72,15 +77,26 @@ class ScanScope:
     """What a scan covers; by default, everything.
 
     Attributes:
-        subscriptions: the ids of those whose consumers count. Their keys may be elsewhere.
+        subscriptions: the lower-case ids or names of those whose consumers count. Their keys may
+            be elsewhere.
         hsm, vault: the name of the only key store.
         validates: whether the managed instances are asked to try their key.
+        only_outages: skip what only warnings need: locks, audit logs, regions and linked keys.
+        known: the consumers of an earlier reading. Those that no list shows are read directly.
     """
 
     subscriptions: tuple[str, ...] = ()
     hsm: str = ""
     vault: str = ""
     validates: bool = False
+    only_outages: bool = False
+    known: tuple[Consumer, ...] = ()
+
+    @property
+    def label(self) -> str:
+        """A short name for it, in messages and in the names of its jobs."""
+        suffix = digest(sorted(self.subscriptions))[:6] if self.subscriptions else ""
+        return "-".join(filter(None, (self.hsm or self.vault or "tenant", suffix)))
 
     def covers(self, resource_id: str) -> bool:
         """Whether a resource or list is in the subscriptions, or in no subscription."""
@@ -122,7 +138,7 @@ class TenantReader:
                     users_by_store.setdefault(store, []).append(user)
         stores = await self._read_stores(users_by_store, search)
         ids = {user.consumer.id.lower() for user in users}
-        return TenantReading(
+        tenant = TenantReading(
             self.where,
             self.now_ms,
             subscriptions=len(search.subscriptions),
@@ -131,12 +147,24 @@ class TenantReader:
             groups=tuple(
                 row for row in groups if ids & {row.primary.lower(), row.secondary.lower()}
             ),
-            pairs=tuple(await each(partial(self._with_versions, stores), pairs)),
             rows=_list_rows(search),
             errors=self.errors,
             silent_primaries=await self._find_silent_primaries(groups, search),
             key_lost_ms=await self._date_key_losses(users),
+            searched={row: row in search.subscriptions for row in subscriptions},
+            instances=tuple(
+                instance
+                for instance in search.listed
+                if self.scope.covers(instance.id) and (instance.id.lower() in ids or not named)
+            ),
         )
+        if not self.scope.only_outages:
+            compared, paired_regions = await gather(
+                each(partial(self._with_versions, stores), pairs), self._read_paired_regions(tenant)
+            )
+            tenant = replace(tenant, pairs=tuple(compared), paired_regions=paired_regions)
+        former = await _find_former_consumers(self.cloud, tenant, self.scope.known)
+        return replace(tenant, former=former)
 
     def _list_users(self, search: KeyUsers) -> list[KeyUser]:
         users = []
@@ -168,7 +196,13 @@ class TenantReader:
         }
         lists = await self._each("Reading failover groups", read, list(places.values()))
         views = sorted((group for listed in lists for group in listed), key=_is_primarys_view)
-        groups = {frozenset((row.primary.lower(), row.secondary.lower())): row for row in views}
+        groups: dict[frozenset[str], FailoverGroup] = {}
+        for view in views:
+            members = frozenset((view.primary.lower(), view.secondary.lower()))
+            other = groups.get(members, view)
+            # Either side may be the first to report that the replication has stopped.
+            has_stopped = judge_replication([other.state]) is Replication.STOPPED
+            groups[members] = replace(view, state=other.state) if has_stopped else view
         return list(groups.values())
 
     async def _find_silent_primaries(
@@ -290,8 +324,14 @@ class TenantReader:
             in_use = replace(in_use, keys=_unless_store_unknown(in_use, in_use.keys))
             if self.scope.validates:
                 in_use = await with_validations(self.cloud, in_use)
-            linked = await self._read_linked(store, in_use, users)
-            return StoreReading(in_use, linked, await self._is_locked(in_use))
+            if self.scope.only_outages:
+                return StoreReading(in_use, replace(in_use, consumers=(), keys=()))
+            linked, is_locked, has_audit_log = await gather(
+                self._read_linked(store, in_use, users),
+                self._is_locked(in_use),
+                self._has_audit_log(in_use),
+            )
+            return StoreReading(in_use, linked, is_locked, has_audit_log)
 
         return await self._each("Reading HSMs and vaults", read, stores, _STORES_AT_ONCE)
 
@@ -335,16 +375,19 @@ class TenantReader:
                 if store.holds(uri)
             ]
         linked = replace(in_use, consumers=tuple(chains), keys=())
-        if not chains or in_use.is_hsm_lost or in_use.is_shut_out:
+        if not chains or in_use.is_hsm_lost or (in_use.is_shut_out and not in_use.vault):
             return linked
         uris = [access.key_in_use for access in chains]
-        if in_use.vault:
+        if in_use.is_shut_out:  # asking again would only repeat the refusal, or the wait
+            keys = tuple(KeyRead(uri, in_use.keys[0].unread) for uri in dict.fromkeys(uris))
+        elif in_use.vault:
             keys = await read_keys(self.cloud.vaults.keys(store.uri), uris, self.now_ms)
         else:
             hsm = self.cloud.hsm(store.uri)
             keys = await read_keys(hsm, uris, self.now_ms)
             linked = replace(linked, roles=await read_roles(hsm, map(key_name, uris)))
-        return replace(linked, keys=_unless_store_unknown(in_use, keys))
+        linked = replace(linked, keys=_unless_store_unknown(in_use, keys))
+        return await with_manager_keys(self.cloud, linked)
 
     async def _is_locked(self, reading: AccessReading) -> bool | None:
         """Return whether a store has or inherits a lock; None if that isn't known."""
@@ -355,6 +398,31 @@ class TenantReader:
             f"{reading.store.id}/locks", self.cloud.resources.children(path), None
         )
         return None if locks is None else bool(locks)
+
+    async def _has_audit_log(self, reading: AccessReading) -> bool | None:
+        """Return whether a store sends its audit log anywhere; None if that isn't known."""
+        if reading.store is None:
+            return None
+        path = f"{reading.store.id}/providers/{DiagnosticSetting.TYPE}"
+        with suppress(AzureError, ValueError):  # only a note depends on it
+            settings = await self.cloud.resources.children(path)
+            return any(DiagnosticSetting.parse(setting).sends_audit_log for setting in settings)
+        return None
+
+    async def _read_paired_regions(self, tenant: TenantReading) -> frozenset[str] | None:
+        """Return the regions that have a pair, if a failover group may depend on a vault's."""
+        vaults = (store.in_use.vault.live for store in tenant.stores if store.in_use.vault)
+        vault = next(filter(None, vaults), None)
+        if vault is None or not tenant.groups:
+            return None
+        with suppress(AzureError):  # it is reported as not checked
+            regions = await self.cloud.resources.children(f"{subscription_of(vault.id)}/locations")
+            return frozenset(
+                region_key(str(region.get("name")))
+                for region in regions
+                if (region.get("metadata") or {}).get("pairedRegion")
+            )
+        return None
 
     async def _with_versions(self, stores: Sequence[StoreReading], pair: VaultPair) -> VaultPair:
         """Read, in both vaults, each key that the pair's consumers have linked from either."""
@@ -371,13 +439,23 @@ class TenantReader:
         }
         versions = {}
         for reading, live in vaults:
-            if live is None or reading.is_shut_out:
+            if live is None:
                 continue
             vault = Vault(live.id, live.name, live.location, f"https://{reading.host}", "", True)
             for name in sorted(names):
-                with suppress(AzureError):  # it is reported as not compared
-                    versions[reading.hsm_name, name] = await self.cloud.vaults.versions(vault, name)
+                listed = await self._list_versions(reading, vault, name, pair)
+                if listed is not None:  # otherwise it is reported as not compared
+                    versions[reading.hsm_name, name] = listed
         return replace(pair, versions=versions, keys=tuple(sorted(names)))
+
+    async def _list_versions(
+        self, reading: AccessReading, vault: Vault, name: str, pair: VaultPair
+    ) -> Sequence[KeyVersion] | None:
+        if not reading.is_shut_out:
+            with suppress(AzureError):
+                return await self.cloud.vaults.versions(vault, name)
+        consumers = [user.consumer for user in pair.users]
+        return await list_versions(self.cloud, vault.id, name, consumers)
 
     async def _try(self, path: str, reading: Awaitable[T], default: S) -> T | S:
         try:
@@ -418,3 +496,37 @@ def _unless_store_unknown(reading: AccessReading, keys: Sequence[KeyRead]) -> tu
         return tuple(keys)
     unknown = Unread(Barrier.OTHER, f"the {reading.noun} was not found")
     return tuple(key if key.newest or key.unread else KeyRead(key.uri, unknown) for key in keys)
+
+
+async def _find_former_consumers(
+    cloud: Cloud, tenant: TenantReading, known: Iterable[Consumer]
+) -> frozenset[str]:
+    """Return the lower-case ids of those that are deleted, stopped or done with their key store.
+
+    An account that has lost its role gets empty lists, so absence from a list proves nothing.
+    """
+    chains = (chain for store in tenant.stores for chain in store.diagnosis.chains)
+    present = {chain.consumer.id.lower() for chain in chains}
+    missing = [consumer for consumer in known if consumer.id.lower() not in present]
+
+    async def has_left(consumer: Consumer) -> bool:
+        try:
+            return await _has_left(cloud, tenant, consumer)
+        except AzureError:
+            return False
+
+    verdicts = zip(missing, await each(has_left, missing), strict=True)
+    return frozenset(consumer.id.lower() for consumer, is_former in verdicts if is_former)
+
+
+async def _has_left(cloud: Cloud, tenant: TenantReading, consumer: Consumer) -> bool:
+    if consumer.type == MANAGED_INSTANCE:
+        instance = await cloud.sql.get(consumer.id)
+        return instance is None or instance.is_stopped or consumer.id.lower() in tenant.rows
+    if kind_of(consumer.type).key_use is None:
+        # Only Resource Graph shows this type. A complete search has also checked the permissions.
+        return tenant.searched.get(consumer.subscription.lower(), False)
+    current = await cloud.consumers.read(consumer)
+    if current is None or is_stopped(current.state):
+        return True
+    return store_of(current.key_uri, tenant.where) != store_of(consumer.key_uri, tenant.where)

@@ -17,6 +17,7 @@ from drengine.estate.azure_resources import (
     Consumer,
     Database,
     FailoverGroup,
+    Instance,
     InstanceKey,
     KeyVersion,
 )
@@ -47,12 +48,13 @@ class StoreReading:
     Attributes:
         in_use: the chain of each running consumer to the key that it uses now.
         linked: one chain for each further key, which backups or a stopped consumer may need.
-        is_locked: None if the locks were not read.
+        is_locked, has_audit_log: None if that was not read.
     """
 
     in_use: AccessReading
     linked: AccessReading
     is_locked: bool | None = None
+    has_audit_log: bool | None = None
 
     @property
     def name(self) -> str:
@@ -90,6 +92,10 @@ class TenantReading:
         errors: the id of a resource, or the path of a list -> why it couldn't be read.
         groups: each as its primary sees it, if that responds.
         silent_primaries: the lower-case ids of the primaries that don't respond.
+        searched: the lower-case id of each subscription -> whether its search was complete.
+        instances: every managed instance in the scope, whatever its key.
+        paired_regions: those that Azure pairs with another; None if they weren't read.
+        former: the lower-case ids of `ScanScope.known` that are deleted, stopped or on another key.
         key_lost_ms: the lower-case id of an instance -> when its databases may have lost their key.
     """
 
@@ -104,6 +110,10 @@ class TenantReading:
     errors: Mapping[str, AzureError] = field(default_factory=dict)
     silent_primaries: frozenset[str] = frozenset()
     key_lost_ms: Mapping[str, int] = field(default_factory=dict)
+    searched: Mapping[str, bool] = field(default_factory=dict)
+    instances: tuple[Instance, ...] = ()
+    paired_regions: frozenset[str] | None = None
+    former: frozenset[str] = frozenset()
 
 
 def store_of(uri: str, where: CloudIdentity) -> NamedHsm | None:

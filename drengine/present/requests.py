@@ -39,6 +39,8 @@ _USUAL_KINDS: Final = {
     },
     "Microsoft.KeyVault/managedHSMs": api.KEY_VAULT.newest,
     "Microsoft.KeyVault/vaults": api.KEY_VAULT.newest,
+    "Microsoft.KeyVault/vaults/keys/versions": api.KEY_VAULT.newest,
+    "Microsoft.Insights/diagnosticSettings": api.DIAGNOSTIC_SETTINGS_API,
     "managedhsm: keys/versions": api.HSM.newest,
     "managedhsm: Microsoft.Authorization/roleAssignments": api.HSM.newest,
     "vault: keys/versions": api.VAULT_KEYS_API,

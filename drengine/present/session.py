@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final, cast
 
 from drengine.azure.auth import AzureSession
@@ -9,7 +10,8 @@ from drengine.azure.cloud import AzureCloud
 from drengine.azure.ports import Cloud
 from drengine.azure.rate_limits import pace
 from drengine.azure.request_log import Flight
-from drengine.common.errors import AzureError
+from drengine.common.azure_ids import GUID
+from drengine.common.errors import AzureError, UsageError
 from drengine.host.home import Home
 from drengine.host.record_answers import current_listener
 from drengine.present.read import Progress, ScanScope, TenantReader
@@ -31,13 +33,15 @@ async def read_tenant(
 
     Raises:
         NotAuthorized: the credential is not signed in.
+        UsageError: the name of a subscription is unknown or ambiguous.
     """
     if home.lab is not None:
         pace().follow(home.clock())
     session.transport.allow_only_reads(
         posts=(_QUERY, _VALIDATION) if scope.validates else (_QUERY,)
     )
-    record, subscriptions = current_listener(), set(scope.subscriptions)
+    record = current_listener()
+    subscriptions: set[str] = set()
 
     def note_response(flight: Flight, seconds: float) -> None:
         searched = len(account.subscriptions)
@@ -51,6 +55,8 @@ async def read_tenant(
     async with AzureCloud(session) as azure:
         where = await azure.identity.whoami()
         cloud = cast("Cloud", Tolerant(azure, account))
+        scope = await _with_subscription_ids(cloud, scope)
+        subscriptions.update(scope.subscriptions)
         reader = TenantReader(cloud, where, scope, home.clock().now_ms(), progress)
         if not subscriptions:
             subscriptions.add(where.subscription.lower())
@@ -62,3 +68,23 @@ async def read_tenant(
     for path, failure in tenant.errors.items():
         account.note_failure("", path, failure)
     return tenant
+
+
+async def _with_subscription_ids(cloud: Cloud, scope: ScanScope) -> ScanScope:
+    """Return the scope with an id in place of each subscription's name."""
+    if all(map(GUID.fullmatch, scope.subscriptions)):
+        return scope
+    listed = await cloud.resources.children("/subscriptions")
+
+    def find_id(name: str) -> str:
+        namesakes = [row for row in listed if str(row.get("displayName")).lower() == name]
+        if len(namesakes) != 1:
+            count = f"{len(namesakes)} subscriptions" if namesakes else "no subscription"
+            raise UsageError(
+                f"--subscription {name!r}: this account can read {count} with that name",
+                hint="Give the id. This lists them: az account list -o table",
+            )
+        return str(namesakes[0].get("subscriptionId")).lower()
+
+    ids = (text if GUID.fullmatch(text) else find_id(text) for text in scope.subscriptions)
+    return replace(scope, subscriptions=tuple(ids))

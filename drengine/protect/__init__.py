@@ -1,6 +1,7 @@
 """Prepare for the loss of an HSM, and check that it could be recovered.
 
     scan/            what depends on which key in a tenant, without a kit: `run`
+    alarm/           notify people of the outages that a scan finds: `run`
     init/            set up an estate and its kit: `set_up`
     check/           the daily check: `daily`
     probe/           whether the HSM serves its keys, every minute: `run`

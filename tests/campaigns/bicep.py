@@ -23,7 +23,7 @@ def compile_file(path: Path) -> dict:
 def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "alerts.bicep")
-        path.write_text(render_text("schedule/alerts.bicep.j2", first_hsm="contoso-hsm"))
+        path.write_text(render_text("schedule/alerts.bicep.j2", label="tenant", is_scan=True))
         rules = compile_file(path)["variables"]["rules"]
     inputs = compile_file(template_folder() / "practice/practice.bicep")["outputs"]["inputs"]
     print("Compiled the practice's inputs:", ", ".join(inputs["value"]))

@@ -48,7 +48,7 @@ from drengine.cli.main import ON_WINDOWS, run
 for name, only in ON_WINDOWS.items():
     for words in [[name, one] for one in only] or [[name]]:
         assert run([*words, "--help"]) == 0, words
-for late in "cli.crash cli.evidence.package_screen cli.decisions.approve_waiting host.signing_keys azure.auth azure.kit_container".split():
+for late in "cli.check.scan_screen cli.check.scan_jobs cli.crash cli.evidence.package_screen cli.decisions.approve_waiting host.signing_keys azure.auth azure.kit_container".split():
     importlib.import_module(f"drengine.{late}")
 for line in ("explain H04", "ceremony contribute --help", "verify bundle --trust trust"):
     assert run(line.split()) == 0, line

@@ -8,23 +8,59 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from drengine.cli import output
-from drengine.cli.options import auth_option, record_messages_option
+from drengine.cli.options import auth_option, options, record_messages_option
 from drengine.common.addresses import hsm_name
-from drengine.common.azure_ids import GUID
 from drengine.common.errors import UsageError
 from drengine.common.text import strip_quotes
 
 if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
+_job_options = options(
+    click.option(
+        "--notify",
+        default="",
+        metavar="REF",
+        help="Send one alarm for each outage, and one all-clear: to a chat's URL in env:NAME or"
+        " file:PATH, or to a file of addresses. Without --page or --details, only outages are"
+        " looked for.",
+    ),
+    click.option(
+        "--heartbeat",
+        default="",
+        metavar="REF",
+        help="Your monitoring's URL, as env:NAME or file:PATH. It is requested if this job can"
+        " still see every consumer and send its messages.",
+    ),
+    click.option(
+        "--fail-on",
+        type=click.Choice(["finding", "outage"]),
+        default="finding",
+        show_default=True,
+        help="What exits with 10. With outage, the exit code is 12 if no consumer was found, or"
+        " one that was read before is unread.",
+    ),
+    click.option(
+        "--schedule",
+        type=click.Choice(["systemd", "cron", "github"], case_sensitive=False),
+        help="Write the files of the daily scan, the alarm every two minutes (not for github) and"
+        " Azure's alerts into this folder, and print the commands that install them.",
+    ),
+    click.option("--overwrite", is_flag=True, help="With --schedule: also replace edited files."),
+    click.option(
+        "--test-notify", is_flag=True, help="Send only a test message, and one heartbeat."
+    ),
+)
+
 
 @click.command("scan")
 @click.option(
     "--subscription",
     "subscriptions",
-    metavar="ID",
+    metavar="NAME",
     multiple=True,
-    help="Search only this subscription; repeatable. By default, all that you can read.",
+    help="Search only this subscription, by name or id; repeatable. By default, all that you can"
+    " read.",
 )
 @click.option("--hsm", default="", metavar="NAME", help="Scan only this HSM and its consumers.")
 @click.option(
@@ -57,6 +93,7 @@ if TYPE_CHECKING:
     metavar="FILE",
     help="Also write everything as one self-contained HTML page.",
 )
+@_job_options
 @auth_option
 @record_messages_option
 @output.output_option
@@ -68,7 +105,10 @@ def scan_command(
     validate: bool,
     ignored: tuple[str, ...],
     auth: AuthKind,
-    **display: Any,
+    output_format: str,
+    details: bool,
+    page: Path | None,
+    **job: Any,
 ) -> int:
     """Show which databases depend on which key, and whether each can use it.
 
@@ -78,8 +118,8 @@ def scan_command(
 
     \b
       drengine scan
-      drengine scan --page scan.html                     a page to share
-      drengine scan --auth managed-identity -o json      as a daily job
+      drengine scan --page scan.html                         a page to share
+      drengine scan --notify env:CHAT --schedule systemd     an alarm for outages
     """
     # These modules load Azure's libraries.
     from drengine.cli.check.scan_screen import show_progress, show_scan  # noqa: PLC0415
@@ -92,25 +132,31 @@ def scan_command(
         raise UsageError(
             "--hsm and --vault can't be combined", hint="Without both, all are scanned."
         )
-    if display["page"] and not display["page"].absolute().parent.is_dir():
-        raise UsageError(f"--page: the folder {display['page'].parent} doesn't exist")
+    if page and not page.absolute().parent.is_dir():
+        raise UsageError(f"--page: the folder {page.parent} doesn't exist")
     scope = ScanScope(
-        tuple(map(_subscription_id, subscriptions)),
+        tuple(map(_subscription, subscriptions)),
         _store_name("--hsm", hsm),
         _store_name("--vault", vault),
         validate,
     )
     ids = {strip_quotes(finding).lower() for finding in ignored}
+    display: dict[str, Any] = {"output_format": output_format, "details": details, "page": page}
+    job["fails_on_outage"] = job.pop("fail_on") == "outage"
+    if any(job.values()):
+        from drengine.cli.check.scan_jobs import ScanJob  # noqa: PLC0415 - loads the senders
+
+        return ScanJob(SignIn(auth), scope, sorted(ids), display, **job).run()
     with show_progress() as progress:
         result = scan_tenant(Home.from_environment(), SignIn(auth), scope, ids, progress)
     return show_scan(result, **display)
 
 
-def _subscription_id(text: str) -> str:
+def _subscription(text: str) -> str:
     subscription = strip_quotes(text).lower().removeprefix("/subscriptions/")
-    if not GUID.fullmatch(subscription):
-        hint = "This lists the ids: az account list -o table"
-        raise UsageError(f"--subscription {text!r} is not the id of a subscription", hint=hint)
+    if not subscription:
+        hint = "This lists the subscriptions: az account list -o table"
+        raise UsageError("--subscription is empty", hint=hint)
     return subscription
 
 

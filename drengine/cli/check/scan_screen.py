@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -13,14 +13,22 @@ from drengine.cli.evidence.ready import TO_DO
 from drengine.cli.layout import Layout, current_layout
 from drengine.common.files import replace_file
 from drengine.common.shell import text_for_lab
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_names
 from drengine.estate.access.chain import Link, LinkState
 from drengine.estate.recovery.rows import abbreviate
 from drengine.present.read import Progress
 from drengine.protect.scan.findings import Level, ScanFinding
 from drengine.protect.scan.result import Dependency, ScanResult
+from drengine.protect.scan.summary import (
+    RuleRow,
+    describe_coverage,
+    group_by_rule,
+    list_impacts,
+    state_verdict,
+)
 
 _SCREEN_ROWS: Final = 30
+_FEWEST_TABLE_ROWS: Final = 4
 _NAMES_WIDTH: Final = 24
 _BAR_WIDTH: Final = 20
 _HEADINGS: Final = ["Store" if link is Link.HSM else link.heading for link in Link]
@@ -48,49 +56,73 @@ def show_progress() -> Iterator[Progress]:
         draw("")
 
 
-def show_scan(result: ScanResult, *, output_format: str, details: bool, page: Path | None) -> int:
-    """Print a result, write its page, and return the exit code."""
+def show_scan(
+    result: ScanResult,
+    *,
+    output_format: str,
+    details: bool,
+    page: Path | None,
+    is_brief: bool = False,
+) -> int:
+    """Print a result, write its page, and return the exit code. `is_brief` is for the alarm."""
     layout = current_layout()
     if output_format == "json":
         output.emit("drengine/scan/v1", result.to_json())
+    elif is_brief:
+        rules = (f"{_MARKS[rule.level]} {rule.text}." for rule in group_by_rule(result.findings))
+        following = (f"Next: {line}" for line in result.next_commands if result.outages)
+        output.say_lines(layout.text(" ".join(state_verdict(result)), *rules, *following))
     elif details or not sys.stdout.isatty():  # a job's log may be all that anyone sees
         output.say_lines(render_everything(result, layout, with_requests=details))
     else:
         output.say_lines(render_first_screen(result, layout))
     if page is not None:
-        from drengine.evidence.report.render import render_page  # noqa: PLC0415 - loads Jinja
-
-        values = {"headings": _HEADINGS, "symbols": _SYMBOLS, "text_for_lab": text_for_lab}
-        html = render_page("scan.html.j2", scan=result, **values)
-        replace_file(page, html.encode(errors="replace"), "the page")
+        replace_file(page, render_scan_page(result).encode(errors="replace"), "the page")
         output.say_to_stderr(f"Page: {page}")
     return TO_DO if result.findings else 0
 
 
+def render_scan_page(result: ScanResult) -> str:
+    """Return the self-contained HTML page."""
+    from drengine.evidence.report.render import render_page  # noqa: PLC0415 - loads Jinja
+
+    return render_page(
+        "scan.html.j2",
+        scan=result,
+        verdict=state_verdict(result),
+        coverage=describe_coverage(result),
+        rules=group_by_rule(result.findings),
+        ignored=group_by_rule(result.ignored),
+        impacts=list_impacts(result),
+        headings=_HEADINGS,
+        symbols=_SYMBOLS,
+        text_for_lab=text_for_lab,
+        count=format_count,
+        names=format_names,
+    )
+
+
 def render_first_screen(result: ScanResult, layout: Layout) -> list[str]:
-    """Return at most 30 rows: with the remedies if they fit, or else the most urgent lines."""
-    rows = _group_rows(result.dependencies)
-    findings = _interleave(result.findings)
-    lines = _render_screen(result, layout, rows, findings, with_remedies=True)
-    most = _SCREEN_ROWS
-    while _count_rows(lines, layout) > _SCREEN_ROWS and most:
-        lines = _render_screen(result, layout, rows[:most], findings[:most], with_remedies=False)
-        most -= 1
+    """Return at most 30 rows. Remedies go first, then rows of the table, then the mildest rules."""
+    table, rules = _group_rows(result.dependencies), group_by_rule(result.findings)
+    fewest_rows = table[:_FEWEST_TABLE_ROWS]
+    attempts = (
+        *((table, rules, levels) for levels in (set(Level), {Level.BROKEN})),
+        *((table[:rows], rules, set()) for rows in range(_SCREEN_ROWS, _FEWEST_TABLE_ROWS, -1)),
+        *((fewest_rows, rules[:count], set()) for count in range(len(rules), 0, -1)),
+        (table[:1], rules[:1], set()),
+    )
+    lines: list[str] = []
+    for attempt in attempts:
+        lines = _render_screen(result, layout, *attempt)
+        if _count_rows(lines, layout) <= _SCREEN_ROWS:
+            break
     return lines
 
 
 def _count_rows(lines: Sequence[str], layout: Layout) -> int:
     """Count the rows that lines fill. A command is one line, which the terminal wraps."""
     return sum(1 + max(0, len(line) - 1) // layout.width for line in lines)
-
-
-def _interleave(findings: Sequence[ScanFinding]) -> list[ScanFinding]:
-    """Return the broken findings, and then the others by turns, so that no rule hides another."""
-    counts: dict[str, int] = {}
-    turns = {}
-    for finding in findings:
-        turns[finding] = counts[finding.rule] = counts.get(finding.rule, 0) + 1
-    return sorted(findings, key=lambda finding: (finding.level is not Level.BROKEN, turns[finding]))
 
 
 def _group_rows(dependencies: Sequence[Dependency]) -> list[list[Dependency]]:
@@ -104,32 +136,35 @@ def _group_rows(dependencies: Sequence[Dependency]) -> list[list[Dependency]]:
 def _render_screen(
     result: ScanResult,
     layout: Layout,
-    rows: Sequence[Sequence[Dependency]],
-    findings: Sequence[ScanFinding],
-    *,
-    with_remedies: bool,
+    table: Sequence[Sequence[Dependency]],
+    rules: Sequence[RuleRow],
+    with_remedy: Collection[Level],
 ) -> list[str]:
-    lines = [*layout.text(result.headline), *_render_table(rows, layout)]
-    if hidden := len(result.dependencies) - sum(map(len, rows)):
+    lines = [*layout.text(" ".join(state_verdict(result))), *_render_table(table, layout)]
+    if hidden := len(result.dependencies) - sum(map(len, table)):
         lines += layout.text(f"… and {format_count(hidden, 'more consumer')}")
     lines.append("")
-    for finding in sorted(findings, key=lambda finding: list(Level).index(finding.level)):
-        lines += _render_finding(finding, layout, with_remedy=with_remedies)
-    if hidden := len(result.findings) - len(findings):
-        lines += layout.text(f"… and {hidden} more")
+    for rule in rules:
+        first, *others = rule.findings
+        mark = "·" if rule.level is Level.WARNING and not rule.is_serious else _MARKS[rule.level]
+        lines += layout.text(f"{mark} {rule.text}.")
+        if rule.level in with_remedy and not others:
+            lines += _render_remedy(first, layout)
+    if hidden := len(result.findings) - sum(len(rule.findings) for rule in rules):
+        lines += layout.text(f"… and {format_count(hidden, 'more finding')}")
     if result.ignored:
         lines += layout.text(f"Ignored: {abbreviate([row.id for row in result.ignored], 80)}")
-    more = "all databases" if with_remedies else "the remedies and all databases"
-    summary = f"{result.tally}. For {more}, add --details or --page FILE."
-    following = [f"Next: {line}" for line in result.next_commands[:2]]
-    return [*lines, *layout.text(*result.notes[:4], summary, *following)]
+    lines += layout.text(*result.notes[:5], describe_coverage(result))
+    if result.tally:
+        lines += layout.text(f"{result.tally}. For everything, add --details or --page FILE.")
+    return [*lines, *layout.text(*(f"Next: {line}" for line in result.next_commands[:2]))]
 
 
 def _render_table(groups: Sequence[Sequence[Dependency]], layout: Layout) -> list[str]:
     """Return columns with symbols if the terminal has them, and otherwise lines with words."""
     if not groups:
         return []
-    rows, lines = [["", "", *_HEADINGS]], []
+    rows, lines = [["Store/key", "Consumers", *_HEADINGS]], []
     for group in groups:
         first = group[0]
         key = f"{first.store.name}/{first.key}"
@@ -140,17 +175,17 @@ def _render_table(groups: Sequence[Sequence[Dependency]], layout: Layout) -> lis
     return ["", *(layout.columns(rows) or layout.text(*lines))]
 
 
-def _render_finding(finding: ScanFinding, layout: Layout, *, with_remedy: bool) -> list[str]:
-    paragraphs = [f"{_MARKS[finding.level]} {finding.message}."]
-    if with_remedy:
-        paragraphs += [f"  {text}" for text in (finding.advice, finding.command) if text]
-    return layout.text(*paragraphs)
+def _render_remedy(finding: ScanFinding, layout: Layout, *, in_full: bool = False) -> list[str]:
+    texts = [finding.advice, finding.command]
+    for text, line in finding.list_alternatives(in_full=in_full):
+        texts += [f"{text}:", line]
+    return layout.text(*(f"  {text}" for text in texts if text))
 
 
 def render_everything(result: ScanResult, layout: Layout, *, with_requests: bool) -> list[str]:
     """Return every consumer with its databases, and every finding with its remedy and id."""
     lines = [
-        *layout.text(result.headline),
+        *layout.text(" ".join(state_verdict(result))),
         *_render_table(_group_rows(result.dependencies), layout),
     ]
     for row in result.dependencies:
@@ -162,8 +197,9 @@ def render_everything(result: ScanResult, layout: Layout, *, with_requests: bool
         ]
         uses = f"{row.chain.consumer.name} uses {row.chain.access.key_in_use}{databases}"
         lines += layout.text(*[""] * (row is result.dependencies[0]), uses, *unread)
-    for finding in result.findings:
-        lines += ["", *_render_finding(finding, layout, with_remedy=True)]
+    for finding in (row for rule in group_by_rule(result.findings) for row in rule.findings):
+        lines += ["", *layout.text(f"{_MARKS[finding.level]} {finding.message}.")]
+        lines += _render_remedy(finding, layout, in_full=with_requests)
         lines += layout.text(f"  To accept it: --ignore {finding.id}")
     lines += ["", *layout.text(*(f"Ignored: {row.id} ({row.message})" for row in result.ignored))]
     if with_requests:
@@ -173,4 +209,7 @@ def render_everything(result: ScanResult, layout: Layout, *, with_requests: bool
         ]
         lines += [*layout.table(requests, ["Request", "API version", "Outcome", "Sent"]), ""]
     following = [f"Next: {line}" for line in result.next_commands]
-    return [*lines, *layout.text(*result.notes, f"{result.tally}.", *following)]
+    lines += layout.text(*result.notes, describe_coverage(result))
+    if result.tally:
+        lines += layout.text(f"{result.tally}.")
+    return [*lines, *layout.text(*following)]

@@ -196,13 +196,14 @@ def _run_job_option(
         job_files = write_schedule(
             kit, schedule, sign_in, job_key_ref, overwrite=flags["overwrite"]
         )
-        return _show_schedule(job_files, output_format)
+        return show_schedule(job_files, output_format)
     if flags["refresh_standby"]:
         return _refresh_standby(kit, sign_in, output_format, if_due=flags["if_due"])
     return _test_notify(kit, heartbeat, output_format)
 
 
-def _show_schedule(schedule: Schedule, output_format: str) -> int:
+def show_schedule(schedule: Schedule, output_format: str) -> int:
+    """Print which files were written, and the commands that install them."""
     return output.print_result(
         output_format,
         "drengine/schedule/v1",
@@ -220,10 +221,14 @@ def _show_schedule(schedule: Schedule, output_format: str) -> int:
 
 
 def _test_notify(kit: Kit, heartbeat: str, output_format: str) -> int:
-    """Send test notifications, print each result, and return an exit code: 0 if none failed."""
+    """Send test notifications, and return the exit code."""
     from drengine.protect.schedule.notify import send_test  # noqa: PLC0415 - not for --help
 
-    attempts = send_test(kit, heartbeat)
+    return show_test_messages(send_test(kit, heartbeat), output_format)
+
+
+def show_test_messages(attempts: list[tuple[str, str]], output_format: str) -> int:
+    """Print each recipient with why it failed, and return an exit code: 0 if none did."""
     has_failed = any(error for _, error in attempts)
     addresses = [{"to": name, "sent": not error, "why": error} for name, error in attempts]
     lines = [f"✗ {name}: {error}" if error else f"✓ {name}: accepted" for name, error in attempts]

@@ -10,7 +10,14 @@ import uuid
 from typing import Any, Final
 
 from drengine.lab.arm import scope, vaults
-from drengine.lab.azure_regions import HSM_REGIONS, NAMED_REGIONS, REGIONS, Region, region_key
+from drengine.lab.azure_regions import (
+    HSM_REGIONS,
+    NAMED_REGIONS,
+    PAIRED_WITH,
+    REGIONS,
+    Region,
+    region_key,
+)
 from drengine.lab.hsm.regions import require_up
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import GROUP, SUBSCRIPTION, LabCall, arm_routes, resource
@@ -307,6 +314,8 @@ def _list_locations(call: LabCall) -> Response:
 
 
 def _render_location(subscription: str, region: Region) -> dict[str, Any]:
+    pair = PAIRED_WITH.get(region.name)
+    pairs = [{"name": pair, "id": f"/subscriptions/{subscription}/locations/{pair}"}]
     return {
         "id": f"/subscriptions/{subscription}/locations/{region.name}",
         "name": region.name,
@@ -317,6 +326,7 @@ def _render_location(subscription: str, region: Region) -> dict[str, Any]:
             "regionType": "Physical",
             "regionCategory": "Recommended" if region.has_hsms else "Other",
             "geography": region.geography,
+            "pairedRegion": pairs if pair else [],
         },
     }
 

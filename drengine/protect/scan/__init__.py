@@ -1,5 +1,5 @@
 """Show what depends on which key in a tenant, with only the role Reader: `run`.
 
-The package `present` reads the tenant. `findings` and `unchecked` judge that, and `result` holds
-what the screen, the page and JSON show.
+The package `present` reads the tenant. `findings`, `group_findings` and `unchecked` judge that.
+`result` holds what JSON shows, and `summary` sums it up for the screen and the page.
 """

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import reduce
 from typing import Final
@@ -23,7 +23,7 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, key_name
 from drengine.estate.access.vault_requests import copy_key_command
 from drengine.estate.api_versions import KEY_VAULT
-from drengine.estate.azure_resources import InstanceKey
+from drengine.estate.azure_resources import Consumer, InstanceKey
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.differences.keys import compare_keys
 from drengine.estate.known_dates import (
@@ -33,6 +33,7 @@ from drengine.estate.known_dates import (
     KnownDate,
     date_warnings,
 )
+from drengine.estate.recovery.rows import abbreviate
 from drengine.present.outages import OutageKind, TenantOutage, list_outages
 from drengine.present.reading import (
     KeyUser,
@@ -68,6 +69,17 @@ class ScanFinding:
     message: str
     advice: str
     command: str = ""
+    subject: str = ""
+    cause: AccessCause | None = field(default=None, compare=False)
+
+    def list_alternatives(self, *, in_full: bool) -> list[tuple[str, str]]:
+        """Return the wider remedies, each with its command; `in_full` adds the last resort."""
+        return self.cause.list_alternatives(in_full=in_full) if self.cause else []
+
+    @property
+    def name(self) -> str:
+        """What it is about, for a list of several: `subject`, or else the first name in its id."""
+        return self.subject or self.id.partition(":")[2].partition("/")[0]
 
     @property
     def rule(self) -> str:
@@ -120,11 +132,14 @@ def _digest(names: Sequence[str]) -> str:
 def _as_finding(
     store: StoreReading, cause: AccessCause, level: Level, more: str = ""
 ) -> ScanFinding:
-    message = cause.text if store.name in cause.text.lower() else f"{store.name}: {cause.text}"
+    message = cause.text if cause.link is Link.HSM else f"{store.name}: {cause.text}"
     advice = f"{cause.remedy[0].upper()}{cause.remedy[1:]}."
     if cause.kind in _REVOCATIONS:
         advice += " If access was revoked on purpose, ignore this finding instead."
-    return ScanFinding(identify_cause(store, cause), level, message + more, advice, cause.command)
+    names = abbreviate([consumer.name for consumer in cause.consumers])
+    subject = f"{names} ({store.name})" if names and cause.link is not Link.HSM else ""
+    finding_id = identify_cause(store, cause)
+    return ScanFinding(finding_id, level, message + more, advice, cause.command, subject, cause)
 
 
 def _expiry_findings(store: StoreReading) -> Iterator[ScanFinding]:
@@ -143,14 +158,18 @@ def _expiry_findings(store: StoreReading) -> Iterator[ScanFinding]:
                 continue
             label = f"{version.name}/{version.version}"
             subject = f"{version.name}/{version.version[:8]} in {store.name}"
-            date = KnownDate(kind, subject, end_ms, advice)
             extend = command(
                 "az keyvault key set-attributes --id {} --expires {}",
                 *(f"https://{reading.host}/keys/{label}", utc_seconds(end_ms + _EXTENSION_MS)),
             )
+            date = KnownDate(kind, subject, end_ms, advice)
+            if version.is_managed:  # Azure refuses to change a certificate's key
+                renew = f"Renew the certificate {version.name}, and switch to its new key version."
+                date, extend = KnownDate(kind, subject, end_ms, renew), ""
             for todo in date_warnings([date], reading.read_ms, WARN_BEFORE_MS):
                 finding_id = f"{todo.rule}:{store.name}/{label}".lower()
-                yield ScanFinding(finding_id, Level.WARNING, todo.message, todo.advice, extend)
+                key = f"{store.name}/{version.name}"
+                yield ScanFinding(finding_id, Level.WARNING, todo.message, todo.advice, extend, key)
 
 
 def _safeguard_findings(store: StoreReading) -> Iterator[ScanFinding]:
@@ -217,12 +236,17 @@ def _outage_findings(tenant: TenantReading, outage: TenantOutage) -> Iterator[Sc
             count = outage.inaccessible[consumer.id]
             what = format_count(count, "database is", "databases are") if count else "it is"
             yield ScanFinding(
-                f"inaccessible:{consumer.name}".lower(),
+                identify_inaccessible(consumer),
                 Level.BROKEN,
                 f"{consumer.name}: {what} inaccessible, and the scan found no broken link",
                 "Find the cause, and revalidate the key. Don't restart or fail over the instance.",
                 recover,
             )
+
+
+def identify_inaccessible(consumer: Consumer) -> str:
+    """Return the id of the finding for a consumer that is down without a broken link."""
+    return f"inaccessible:{consumer.name}".lower()
 
 
 def identify_outage(outage: TenantOutage) -> str:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
 from typing import Any, Final
 
 from drengine.common.shell import next_command
-from drengine.common.text import format_count, format_names
+from drengine.common.text import format_count
 from drengine.estate.access.chain import AccessChain, Link, LinkState
 from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.access.reading import key_name
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
+from drengine.estate.azure_resources import Instance
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.estate.recovery.rows import abbreviate
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.present.outages import OutageKind, TenantOutage, list_outages, list_unread, name_of
@@ -21,9 +23,11 @@ from drengine.protect.scan.findings import (
     Level,
     ScanFinding,
     identify_cause,
+    identify_inaccessible,
     identify_outage,
     list_findings,
 )
+from drengine.protect.scan.group_findings import list_group_findings
 from drengine.protect.scan.unchecked import is_limit, list_unchecked
 
 _HURRY: Final = "Don't restart or fail over what is broken. Auto-heal ends after 30 minutes."
@@ -32,6 +36,15 @@ _WHY: Final = {
     OutageKind.NO_PRIMARY: "offers the failover",
     OutageKind.SILENT_STORE: "shows what you can do",
 }
+
+
+class InstanceState(StrEnum):
+    """Whether the scan has followed a managed instance to its key, or else why not."""
+
+    COVERED = "covered"
+    STOPPED = "stopped"
+    SERVICE_MANAGED = "service-managed"
+    UNREAD = "unread"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,30 +95,7 @@ class ScanResult:
     requests: tuple[RequestKind, ...]
     outages: tuple[TenantOutage, ...] = ()
 
-    @property
-    def headline(self) -> str:
-        """What depends on how many key stores."""
-        place = f"in {format_count(self.tenant.subscriptions, 'subscription')}"
-        consumers = {row.chain.consumer.id: row for row in self.dependencies}.values()
-        if not consumers and self.tenant.stores:  # an option has named one, perhaps with a typo
-            names = format_names([store.name for store in self.tenant.stores])
-            return f"No running resource that uses a key of {names} was found {place}."
-        if not consumers:
-            return f"No running resource with a key in an HSM or vault was found {place}."
-        sql = [
-            row for row in consumers if row.chain.consumer.type in (MANAGED_INSTANCE, SQL_SERVER)
-        ]
-        parts = []
-        if sql:
-            databases = format_count(self._count_databases(sql), "database")
-            parts.append(f"{format_count(len(sql), 'SQL instance')} ({databases})")
-        if others := len(consumers) - len(sql):
-            parts.append(format_count(others, "other resource" if sql else "resource"))
-        stores = len({row.store.in_use.host for row in self.dependencies})
-        subject = format_count(stores, "key store protects", "key stores protect")
-        return f"{subject} {' and '.join(parts)}, {place}."
-
-    def _count_databases(self, rows: Sequence[Dependency]) -> int:
+    def count_databases(self, rows: Sequence[Dependency]) -> int:
         """Count the databases of some consumers, those of a failover group only once."""
         counts = {row.chain.consumer.id.lower(): len(row.databases) for row in rows}
         replicas = (
@@ -113,6 +103,22 @@ class ScanResult:
             for group in self.tenant.groups
         )
         return sum(counts.values()) - sum(replicas)
+
+    @property
+    def instance_states(self) -> dict[Instance, InstanceState]:
+        """What the scan has made of each managed instance."""
+        covered = {row.chain.consumer.id.lower() for row in self.dependencies}
+
+        def find_state(instance: Instance) -> InstanceState:
+            if instance.id.lower() in covered:
+                return InstanceState.COVERED
+            if instance.is_stopped:
+                return InstanceState.STOPPED
+            if instance.id.lower() in self.tenant.rows:
+                return InstanceState.SERVICE_MANAGED
+            return InstanceState.UNREAD
+
+        return {instance: find_state(instance) for instance in self.tenant.instances}
 
     @property
     def tally(self) -> str:
@@ -125,7 +131,8 @@ class ScanResult:
             f"{len(self.ignored)} ignored": len(self.ignored),
         }
         parts = [text for text, count in counts.items() if count]
-        return ", ".join(parts if self.findings else ["No findings", *parts])
+        is_clear = self.dependencies and not self.findings
+        return ", ".join(["No findings", *parts] if is_clear else parts)
 
     @property
     def next_commands(self) -> list[str]:
@@ -136,7 +143,9 @@ class ScanResult:
         ]
         hsms = [store for store in self.tenant.stores if store.in_use.hsm]
         lines = lines or [
-            next_command("drengine init --hsm {}", store.name, why="backs it up daily")
+            next_command(
+                "drengine init --hsm {}", store.name, why="protects it, unless it has a kit"
+            )
             for store in hsms
         ]
         return list(dict.fromkeys(map(str, lines)))
@@ -151,7 +160,7 @@ class ScanResult:
 
     def of_level(self, level: Level) -> list[ScanFinding]:
         """Return the findings of one level."""
-        return [finding for finding in self.findings if finding.level is level]
+        return [finding for finding in self.findings if finding.level == level]
 
     def to_json(self) -> dict[str, Any]:
         """Return the result for `-o json`."""
@@ -161,6 +170,10 @@ class ScanResult:
             "scanned_ms": self.tenant.read_ms,
             "subscriptions": self.tenant.subscriptions,
             "stores": [self._store_json(store) for store in self.tenant.stores],
+            "instances": [
+                {"id": instance.id, "name": instance.name, "state": state.value}
+                for instance, state in self.instance_states.items()
+            ],
             "findings": list(map(_finding_json, self.findings)),
             "ignored": list(map(_finding_json, self.ignored)),
             "notes": list(self.notes),
@@ -194,12 +207,28 @@ class ScanResult:
 
 
 def judge_tenant(
-    tenant: TenantReading, requests: Sequence[RequestKind] = (), ignored: Collection[str] = ()
+    tenant: TenantReading,
+    requests: Sequence[RequestKind] = (),
+    ignored: Collection[str] = (),
+    *,
+    spent: Collection[str] = (),
+    only_outages: bool = False,
 ) -> ScanResult:
-    """Return the result of a scan. `ignored` has the ids of the findings that are accepted."""
+    """Return the result of a scan.
+
+    Parameters:
+        ignored: the ids of the findings that are accepted.
+        spent: those of them that accept no outage any more, because the one they named has ended.
+        only_outages: the reading has skipped what warnings need, so none is reported.
+    """
     by_id: dict[str, ScanFinding] = {}
-    for finding in (*list_findings(tenant), *list_unchecked(tenant)):
-        by_id.setdefault(finding.id, finding)
+    of_groups = () if only_outages else list_group_findings(tenant)
+    for finding in (*list_findings(tenant), *of_groups, *list_unchecked(tenant)):
+        if not (only_outages and finding.level is Level.WARNING):
+            by_id.setdefault(finding.id, finding)
+    unused = [] if only_outages else sorted({*ignored} - {*by_id})
+    renewed = [name for name in spent if name in by_id and by_id[name].level is Level.BROKEN]
+    ignored = {*ignored} - {*renewed}
     findings = sorted(by_id.values(), key=lambda finding: list(Level).index(finding.level))
     databases = {
         user.consumer.id: tuple(row.name for row in user.databases if not row.has_own_key)
@@ -212,8 +241,12 @@ def judge_tenant(
     ]
     dependencies.sort(key=lambda row: not row.chain.lacks_key)
     notes = _list_notes(tenant, dependencies)
-    notes += [f"--ignore {unused} matches nothing." for unused in sorted({*ignored} - {*by_id})]
+    notes += [f"--ignore {name} matches nothing." for name in unused]
+    notes += [f"--ignore {name} was for an earlier outage, which has ended." for name in renewed]
     accepted = {row.chain.consumer.id.lower() for row in dependencies if row.is_accepted}
+    matched = {*ignored} & by_id.keys()
+    consumers = (user.consumer for user in tenant.users)
+    accepted |= {row.id.lower() for row in consumers if identify_inaccessible(row) in matched}
     outages = list_outages(tenant, accepted)
     return ScanResult(
         tenant,
@@ -238,19 +271,25 @@ def _list_notes(tenant: TenantReading, dependencies: Sequence[Dependency]) -> li
         for link, state in zip(Link, row.states, strict=True)
         if state is LinkState.UNREAD and is_limit(row.chain, link) and not row.chain.is_broken
     }
-    stopped = [user.consumer.name for user in tenant.users if is_stopped(user.consumer.state)]
+    others = (user.consumer for user in tenant.users if user.consumer.type != MANAGED_INSTANCE)
+    stopped = [consumer.name for consumer in others if is_stopped(consumer.state)]
+    unlogged = [store.name for store in tenant.stores if store.has_audit_log is False]
     down = [row.chain for row in dependencies if row.chain.access.inaccessible]
     databases = format_count(sum(len(chain.access.inaccessible) for chain in down), "database")
     owners = abbreviate([chain.consumer.name for chain in down])
     notes = {
         f"Inaccessible now: {databases} of {owners}.": bool(down),
         _HURRY: any(row.databases and row.is_outage for row in dependencies),
-        "Only an instance can test its network: add --validate.": True in untested,
+        "The managed instances' network paths weren't tested; add --validate.": True in untested,
         "Azure doesn't show every link of some kinds of resource.": False in untested,
+        f"No audit log would show who disabled or deleted a key in {abbreviate(unlogged)}.": bool(
+            unlogged
+        ),
         f"Stopped, and so not in the table: {abbreviate(stopped)}.": bool(stopped),
     }
     return [note for note, applies in notes.items() if applies]
 
 
 def _finding_json(finding: ScanFinding) -> dict[str, Any]:
-    return {**asdict(finding), "rule": finding.rule}
+    members = ("id", "level", "message", "advice", "command", "rule")
+    return {member: getattr(finding, member) for member in members}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection
 
+from drengine.azure.blocking_calls import run_in_loop
 from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
@@ -21,10 +22,14 @@ def scan_tenant(
     scope: ScanScope,
     ignored: Collection[str] = (),
     progress: Progress = lambda *_: None,
+    *,
+    spent: Collection[str] = (),
+    seconds: float | None = None,
 ) -> ScanResult:
-    """Read what depends on which key, and judge it.
+    """Read what depends on which key, and judge it. For `spent`, see `judge_tenant`.
 
     Raises:
+        TimeoutError: that took more than `seconds`.
         NotAuthorized: the credential is not signed in.
         LabMismatch: the session would mix a lab with Azure.
     """
@@ -34,5 +39,6 @@ def scan_tenant(
         session = await open_azure_session(home, sign_in)
         return await read_tenant(home, session, scope, account, progress)
 
-    tenant = asyncio.run(read())
-    return judge_tenant(tenant, account.list_kinds(), ignored)
+    tenant = run_in_loop(asyncio.wait_for(read(), seconds))
+    kinds = account.list_kinds()
+    return judge_tenant(tenant, kinds, ignored, spent=spent, only_outages=scope.only_outages)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from drengine.common.azure_ids import part_of_id
 from drengine.common.shell import command
@@ -10,14 +10,15 @@ from drengine.estate.access.chain import AccessChain, Link, LinkState
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, Barrier, Unread
 from drengine.estate.access.vault_requests import reading_command
-from drengine.estate.access.vault_role import is_known_to_wrap
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
+from drengine.estate.consumers.key_users import list_path
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SWITCHED, kind_of
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.estate.request_failures import FailedRead, Failure
 from drengine.present.reading import StoreReading, TenantReading
 from drengine.protect.scan.findings import Level, ScanFinding
 
 _GRANT = "az role assignment create --role {} --assignee-object-id {} --scope {}"
+_LISTED = (MANAGED_INSTANCE, *SWITCHED)
 _RETRY = "Scan again later; --details shows each kind of request."
 
 
@@ -26,9 +27,7 @@ def list_unchecked(tenant: TenantReading) -> Iterator[ScanFinding]:
     principal = tenant.where.principal
     for path, error in sorted(tenant.errors.items()):
         subscription = part_of_id(path, "subscriptions")
-        # The path of a resource has its name after its type, and that of a list ends there.
-        subject = "/".join(path.lower().partition("/providers/")[2].split("/")[2:]) or subscription
-        finding_id = f"unread:{subject or path.strip('/').replace(' ', '-')}".lower()
+        finding_id = f"unread:{_name_read(path, tenant.errors)}".lower()
         read, hint, line = FailedRead.of(error), error.hint or _RETRY, ""
         advice = read.advise(if_role=hint, otherwise=hint)
         if read.failure is Failure.ROLE and subscription:
@@ -45,6 +44,18 @@ def list_unchecked(tenant: TenantReading) -> Iterator[ScanFinding]:
                 yield _unread_inside(reading, "the keys", why, principal)
 
 
+def _name_read(path: str, failed: Collection[str]) -> str:
+    """Return the subject of a failed read. A list has its own, unless all of them have failed."""
+    subscription = part_of_id(path, "subscriptions")
+    # The path of a resource has its name after its type, and that of a list ends there.
+    _, kind, *names = [*path.lower().partition("/providers/")[2].split("/"), ""]
+    if any(names):
+        return "/".join(filter(None, names))
+    if kind and not all(list_path(subscription, listed) in failed for listed in _LISTED):
+        return f"{subscription}/{kind}"
+    return subscription or path.strip("/").replace(" ", "-")
+
+
 def _unread_in_store(store: StoreReading, principal: str) -> Iterator[ScanFinding]:
     reading = store.in_use
     if reading.is_hsm_lost:
@@ -54,7 +65,8 @@ def _unread_in_store(store: StoreReading, principal: str) -> Iterator[ScanFindin
         advice = "The role Reader on its subscription shows it, unless it was purged."
         message = f"the {reading.noun} {store.name}: {why}"
         yield ScanFinding(f"unread:{store.name}", Level.UNCHECKED, message, advice)
-    unread_keys = [key.unread for key in (*reading.keys, *store.linked.keys) if key.unread]
+    keys = (*reading.keys, *store.linked.keys)
+    unread_keys = [key.why_unknown for key in keys if key.why_unknown]
     unread_roles = reading.roles.unread if reading.consumers and not reading.vault else None
     if unread_keys:
         what = "the keys and roles" if unread_roles else "the keys"
@@ -81,7 +93,7 @@ def is_limit(chain: AccessChain, link: Link) -> bool:
         return False
     if chain.consumer.type == MANAGED_INSTANCE:
         return link is Link.NETWORK and chain.access.validation is None
-    return link is Link.NETWORK or not is_known_to_wrap(chain.access)
+    return link is Link.NETWORK or not chain.access.can_be_granted
 
 
 def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFinding:
@@ -93,6 +105,10 @@ def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFin
         advice = "A key validation decides that. It needs SQL Managed Instance Contributor."
         option = "--vault" if store.in_use.vault else "--hsm"
         line = command("drengine scan --validate {} {}", option, store.name)
+    elif causes := chain.links[link].causes:
+        advice, line = f"To be safe, {causes[0].remedy}.", causes[0].command
+    elif link is Link.ROLE and not (chain.access.unread or _has_unread_roles(store.in_use)):
+        advice = "Check in Entra ID whether a group with access has its identity as a member."
     subject = f"the {kind_of(consumer.type).singular} {consumer.name}"
     if link is Link.HSM:
         subject, path = store.name, store.name
@@ -102,8 +118,12 @@ def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFin
     return ScanFinding(f"unread-{what}:{path}".lower(), Level.UNCHECKED, message, advice, line)
 
 
+def _has_unread_roles(reading: AccessReading) -> bool:
+    return bool(reading.vault.roles_unread if reading.vault else reading.roles.unread)
+
+
 def _unread_inside(reading: AccessReading, what: str, why: Unread, principal: str) -> ScanFinding:
-    """Return the finding for keys or local roles, which Resource Manager doesn't show."""
+    """Return the finding for keys or local roles, which Resource Manager hasn't shown either."""
     name, vault = reading.hsm_name, reading.vault
     advice, line = _RETRY if reading.store else f"Find the {reading.noun} first.", ""
     if why.barrier in (Barrier.FIREWALL, Barrier.NETWORK):

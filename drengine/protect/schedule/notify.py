@@ -38,11 +38,18 @@ def send_test(kit: Kit, heartbeat: str = "") -> list[tuple[str, str]]:
             hint="Add the key 'notify' to drengine.yaml, and sign it with 'drengine init'. For"
             " examples: drengine explain notifications",
         )
-    text = "This is a test message. No action is needed."
-    message = job_message(kit.config.hsm_name, text, (), lab=kit.content.is_lab)
-    results = _send_once(kit.home, _read_addresses(kit), message)
+    about, is_lab = kit.config.hsm_name, kit.content.is_lab
+    return send_test_to(kit.home, about, _read_addresses(kit), heartbeat, is_lab=is_lab)
+
+
+def send_test_to(
+    home: Home, about: str, addresses: Sequence[Address], heartbeat: str, *, is_lab: bool
+) -> list[tuple[str, str]]:
+    """Send what `send_test` sends, without a kit. `about` is for the message's title."""
+    message = job_message(about, "This is a test message. No action is needed.", (), lab=is_lab)
+    results = _send_once(home, addresses, message)
     if heartbeat:
-        results.append(("heartbeat", send_heartbeat(kit.home, heartbeat)))
+        results.append(("heartbeat", send_heartbeat(home, heartbeat)))
     return results
 
 

@@ -11,7 +11,9 @@ import os
 import re
 import shlex
 import sys
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,7 +31,7 @@ from drengine.common.installation import (
 from drengine.common.text import format_names
 from drengine.estate.hsm.tags import choose_tags
 from drengine.evidence.report.render import render_text
-from drengine.host.home import DATABASE
+from drengine.host.home import DATABASE, Home
 from drengine.host.notifications.addresses import is_reference
 from drengine.host.sign_in import SignIn
 from drengine.kit.identity import job_key_file, job_signer, own_folder
@@ -48,10 +50,11 @@ from drengine.protect.schedule.job_access import (
     validation_roles,
 )
 from drengine.protect.schedule.standing_approvals import standing_findings
+from drengine.runbook.types.plan import CloudIdentity
 
 _SUFFIXES: Final = {"systemd": ("service", "timer"), "cron": ("cron",), "github": ("yml",)}
 _AUDIENCES: Final = {"AzureUSGovernment": "USGov", "AzureChinaCloud": "China"}
-_CHECKSUM: Final = "Written by 'drengine check --schedule', which detects edits by this checksum: "
+_CHECKSUM: Final = "Written by 'drengine {} --schedule', which detects edits by this checksum: "
 _INHERITED_VARIABLES: Final = re.compile(
     rf"(?i){DATABASE}|(HTTPS|ALL|NO)_PROXY|SSL_CERT_(FILE|DIR)|(CURL|REQUESTS)_CA_BUNDLE"
 )
@@ -85,45 +88,57 @@ def write_schedule(
     values = _locate_secrets(kit, job_key, scheduler)
     estate = read_estate(kit, hsm_names, sign_in)
     uses_apprise = any("apprise" in address for address in kit.config.notify)
-    locks = package_locks(with_notify=uses_apprise)
-    values |= _template_values(kit, estate, config, scheduler)
-    values |= {
-        "extras": "[notify]" if uses_apprise else "",
-        "untested": format_names(find_untested(locks)),
-        "install_tested": install_locks_command(locks),
-    }
+    values |= machine_values(
+        kit.home, estate.where, config.parent, scheduler, uses_apprise=uses_apprise
+    )
+    options = ["--config", config.name]
+    if kit.address != kit.file.address:
+        options += ["--kit", kit.address]
+    values |= _estate_values(kit, estate, config, options)
     kinds = ("check", "refresh")[: len(hsm_names)]  # only an HSM with a standby has a refresh
-    jobs = [_describe_job(kit, estate, kind) for kind in kinds]
+    jobs = [_describe_job(kit, estate, kind, options) for kind in kinds]
+    schedule = write_files(values, jobs, overwrite=overwrite)
+    advice = [f"{finding.message}. {finding.advice}" for finding in standing_findings(kit, hsm)]
+    return replace(schedule, notes=[*schedule.notes, *advice])
 
+
+def write_files(
+    values: dict[str, Any], jobs: Sequence[dict[str, Any]], *, overwrite: bool
+) -> Schedule:
+    """Write the daily jobs, the frequent one (`probe`) and the alerts, for a check or a scan.
+
+    Raises:
+        InputFileError: a file was edited, and `overwrite` is false; none was written.
+    """
+    folder, scheduler = values["folder"], values["scheduler"]
     files = {}
     for job in jobs:
         for suffix in ("sh", *_SUFFIXES[scheduler]):
             names = job["units"] if suffix in _SUFFIXES["systemd"] else [job["name"]]
             for name in names:
-                path = config.with_name(f"{name}.{suffix}")
-                files[path] = render_text(
+                files[folder / f"{name}.{suffix}"] = render_text(
                     f"schedule/job.{suffix}.j2", **values, job=job, if_due=name != job["name"]
                 )
     if scheduler != "github":
         for suffix in ("sh", *_SUFFIXES[scheduler]):
-            path = config.with_name(f"{values['probe']}.{suffix}")
-            # The probe has the identity and the secrets of the daily check.
+            path = folder / f"{values['probe']['name']}.{suffix}"
+            # It has the identity and the secrets of the daily job.
             files[path] = render_text(f"schedule/probe.{suffix}.j2", **values, job=jobs[0])
     if values["on_runner"]:
-        pins = (lock.read_text(encoding="utf-8") for lock in locks)
-        files[config.with_name(values["packages"])] = "".join(pins)
-    files[config.with_name(values["alerts"])] = render_text("schedule/alerts.bicep.j2", **values)
+        pins = (lock.read_text(encoding="utf-8") for lock in values["locks"])
+        files[folder / values["packages"]] = "".join(pins)
+    files[folder / values["alerts"]] = render_text("schedule/alerts.bicep.j2", **values)
 
-    edited = [] if overwrite else [path.name for path in files if _is_edited(path)]
+    writer = "scan" if values["is_scan"] else "check"
+    edited = [] if overwrite else [path.name for path in files if _is_edited(path, writer)]
     if edited:
         raise InputFileError(
             f"these files were edited: {', '.join(edited)}; nothing was written",
             hint="Save your changes, and add --overwrite to replace the files.",
         )
     for path, text in files.items():
-        replace_file(path, _with_checksum(path, text).encode(), "the job", mode=0o644)
+        replace_file(path, _with_checksum(path, text, writer).encode(), "the job", mode=0o644)
     notes = render_text("schedule/notes.txt.j2", **values, jobs=jobs).splitlines()
-    notes += [f"{finding.message}. {finding.advice}" for finding in standing_findings(kit, hsm)]
     return Schedule([*files], render_text("schedule/install.sh.j2", **values, jobs=jobs), notes)
 
 
@@ -132,7 +147,7 @@ def _first_hsm_name(kit: Kit) -> str:
     return kit.chain[0].content.config.hsm_name
 
 
-def _describe_job(kit: Kit, estate: JobEstate, kind: str) -> dict[str, Any]:
+def _describe_job(kit: Kit, estate: JobEstate, kind: str, options: Sequence[str]) -> dict[str, Any]:
     """Return what the templates need to know of the job `check` or `refresh`."""
     name = f"drengine-{kind}-{_first_hsm_name(kit)}"
     refreshes = kind == "refresh"
@@ -151,6 +166,8 @@ def _describe_job(kit: Kit, estate: JobEstate, kind: str) -> dict[str, Any]:
         "title": title,
         "condition": condition,
         "refreshes": refreshes,
+        "has_job_key": not refreshes,
+        "arguments": shlex.join(["check", *options, *(["--refresh-standby"] if refreshes else [])]),
         "hour": hour,
         "units": [name, f"{name}-if-due"],
         "validation_roles": [] if refreshes else [*validation_roles(estate)],
@@ -160,43 +177,95 @@ def _describe_job(kit: Kit, estate: JobEstate, kind: str) -> dict[str, Any]:
     }
 
 
-def _template_values(kit: Kit, estate: JobEstate, config: Path, scheduler: str) -> dict[str, Any]:
-    """Return the values that the templates of all jobs share.
+def machine_values(
+    home: Home, where: CloudIdentity, folder: Path, scheduler: str, *, uses_apprise: bool
+) -> dict[str, Any]:
+    """Return what the templates need to know of this machine and of the cloud.
 
     Raises:
-        InputError: a scheduler can't use the path of `drengine.yaml` or of the state directory.
+        InputError: a scheduler can't use the path of the folder or of the state directory.
     """
-    root = next((folder for folder in config.parents if (folder / ".git").exists()), config.parent)
-    paths = f"{config} {kit.home.folder}"
-    if not paths.isprintable() or re.search(r"\\|\$\{\{", paths):
-        text = "a scheduler can't use a path with a backslash, a control character or ${{"
-        raise InputError(f"{text}: {paths}", hint="Rename the folder.")
-    other_kit = kit.address if kit.file and kit.address != kit.file.address else ""
-    first_hsm = _first_hsm_name(kit)
+    _require_usable_path(f"{folder} {home.folder}")
+    locks = package_locks(with_notify=uses_apprise)
     return {
         "q": lambda value: shlex.quote(str(value)),
         "quoted": lambda value: json.dumps(str(value), ensure_ascii=False),
         "scheduler": scheduler,
-        "on_runner": scheduler == "github" and not kit.home.lab,
-        "self_hosted": kit.home.lab or estate.is_private or not is_container(kit.address),
-        "estate": estate,
-        "tags": shlex.join(map("=".join, choose_tags({}, estate.hsms[0].tags).tags.items())),
-        "authority": CLOUDS.get(estate.where.name, Endpoints()).authority,
-        "audience": f"api://AzureADTokenExchange{_AUDIENCES.get(estate.where.name, '')}",
-        "home": kit.home,
-        "keys": own_folder(kit.home),
-        "config": config,
-        "other_kit": other_kit,
-        "repository": root,
+        "on_runner": scheduler == "github" and not home.lab,
+        "tenant": where.tenant,
+        "authority": CLOUDS.get(where.name, Endpoints()).authority,
+        "audience": f"api://AzureADTokenExchange{_AUDIENCES.get(where.name, '')}",
+        "home": home,
+        "keys": own_folder(home),
+        "folder": folder,
+        "repository": next(
+            (root for root in (folder, *folder.parents) if (root / ".git").exists()), folder
+        ),
         "python": sys.executable,
         "source": installed_from(),
         "wheel": f"drengine-{__version__}-py3-none-any.whl",
+        "locks": locks,
+        "untested": format_names(find_untested(locks)),
+        "install_tested": install_locks_command(locks),
+    }
+
+
+def _require_usable_path(paths: str) -> None:
+    if not paths.isprintable() or re.search(r"\\|\$\{\{", paths):
+        text = "a scheduler can't use a path with a backslash, a control character or ${{"
+        raise InputError(f"{text}: {paths}", hint="Rename the folder.")
+
+
+def _estate_values(
+    kit: Kit, estate: JobEstate, config: Path, options: Sequence[str]
+) -> dict[str, Any]:
+    """Return what the templates need to know of a kit's estate."""
+    _require_usable_path(str(config))
+    hsm, label = estate.hsms[0], _first_hsm_name(kit)
+    return {
+        "is_scan": False,
+        "self_hosted": kit.home.lab or estate.is_private or not is_container(kit.address),
+        "estate": estate,
+        "subscription": hsm.id.split("/")[2],
+        "location": hsm.location,
+        "location_apart": estate.location_apart,
+        "alert_subscriptions": estate.alert_subscriptions,
+        "tags": shlex.join(map("=".join, choose_tags({}, hsm.tags).tags.items())),
+        "config": config,
         "kit_lock": lock_path(config),
-        "first_hsm": first_hsm,
-        "probe": f"drengine-probe-{first_hsm}",
-        "alerts": f"drengine-alerts-{first_hsm}.bicep",
-        "packages": f"drengine-packages-{first_hsm}.lock",
+        "label": label,
+        "probe": {
+            "name": f"drengine-probe-{label}",
+            "title": "Probe the keys in use",
+            "arguments": shlex.join(["check", "--probe", *options]),
+            "minutes": 1,
+            "seconds": 90,
+        },
+        "alerts": f"drengine-alerts-{label}.bicep",
+        "packages": f"drengine-packages-{label}.lock",
         "has_addresses": bool(kit.config.notify),
+    }
+
+
+def locate_references(
+    home: Home, settings: Iterable[str], scheduler: str, resolve: Callable[[str], Path]
+) -> dict[str, Any]:
+    """Return the variables and the files that some settings name, for the templates.
+
+    Raises:
+        InputError: a variable's name is invalid.
+    """
+    references = sorted({setting.partition(":") for setting in settings if is_reference(setting)})
+    variables = [name for scheme, _, name in references if scheme == "env"]
+    for name in variables:
+        if not (name.isascii() and name.isidentifier()):
+            hint = "Use letters, digits and underscores in its name."
+            raise InputError(f"a scheduled job can't have the variable {name!r}", hint=hint)
+    if scheduler != "github":
+        variables += sorted(filter(_INHERITED_VARIABLES.fullmatch, os.environ))
+    return {
+        "variables": [] if home.lab else variables,
+        "secret_files": {path: resolve(path) for scheme, _, path in references if scheme == "file"},
     }
 
 
@@ -216,40 +285,29 @@ def _locate_secrets(kit: Kit, job_key: str, scheduler: str) -> dict[str, Any]:
     settings = [kit.config.storage_sas]
     settings += [str(setting) for address in kit.config.notify for setting in address.values()]
     settings.append(kit.config.heartbeat)
-    references = sorted({setting.partition(":") for setting in settings if is_reference(setting)})
-    variables = [name for scheme, _, name in references if scheme == "env"]
-    for name in variables:
-        if not (name.isascii() and name.isidentifier()):
-            hint = "Use letters, digits and underscores in drengine.yaml."
-            raise InputError(f"a scheduled job can't have the variable {name!r}", hint=hint)
-    if scheduler != "github":
-        variables += sorted(filter(_INHERITED_VARIABLES.fullmatch, os.environ))
     key_file = job_key_file(kit.home, kit.content.people.job_keys[-1])
     key_scheme, _, key_location = (job_key or f"file:{key_file}").partition(":")
     if key_scheme == "env":
         print_command = ["printenv", key_location]
     else:
         print_command = ["cat", str(Path(key_location).expanduser().absolute())]
-    secret_files = {
-        path: local_path(kit, path) for scheme, _, path in references if scheme == "file"
-    }
     has_key = job_key or key_file.exists()
     return {
-        "variables": [] if kit.home.lab else variables,
-        "secret_files": secret_files,
+        **locate_references(kit.home, settings, scheduler, partial(local_path, kit)),
         "key_file": key_file,
         "print_key": shlex.join(print_command) if has_key else "",
     }
 
 
-def _with_checksum(path: Path, text: str) -> str:
+def _with_checksum(path: Path, text: str, writer: str) -> str:
     comment = "//" if path.suffix == ".bicep" else "#"
-    return f"{text.strip()}\n\n{comment} {_CHECKSUM}{sha256_hex(text.strip().encode())[:12]}\n"
+    note = _CHECKSUM.format(writer)
+    return f"{text.strip()}\n\n{comment} {note}{sha256_hex(text.strip().encode())[:12]}\n"
 
 
-def _is_edited(path: Path) -> bool:
+def _is_edited(path: Path, writer: str) -> bool:
     """Return whether a job's file exists and no longer matches the checksum in its last line."""
     if not path.exists():
         return False
     text = read_text(path, "the job's file").replace("\r\n", "\n").strip()
-    return text != _with_checksum(path, text.rpartition("\n")[0]).strip()
+    return text != _with_checksum(path, text.rpartition("\n")[0], writer).strip()

@@ -6,11 +6,15 @@ import json
 import shutil
 import subprocess
 import sys
+from pathlib import Path
+
+from support import launcher
 
 from campaigns.windows.wine import DRENGINE, OPENSSL_FOLDER, PYTHON
 from drengine.engine.trust.signatures import cms_sign
+from drengine.lab import commands
 
-USAGE, NOT_VERIFIED = 2, 9
+USAGE, NOT_VERIFIED, FINDINGS = 2, 9, 10
 MISSING = ("memory not locked", "page file unknown", "debuggers not", "crash dumps not", "Windows")
 LINUX_ONLY = ("recover", "run plan.json", "resume", "drill", "lab up", "ceremony combine --out b")
 
@@ -94,4 +98,28 @@ def refuses(night):
         assert b"needs Linux" in said, said
 
 
-ALL = (protected, verifies, finds_changes, checks_certificates, names_missing_protections, refuses)
+def scans(night):
+    """The scan finds the same consumers as on Linux, and writes its page."""
+    lab = commands.env(night.lab)
+    variables = {name: lab[name] for name in lab if name.startswith("AZURE_") and "DIR" not in name}
+    variables |= dict.fromkeys(
+        ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"), night.wine.word(Path(lab["SSL_CERT_FILE"]))
+    )
+    words = ("scan", "--auth", "environment", "-o", "json")
+    done = night.piped("ines", DRENGINE, *words, "--page", "scan.html", code=FINDINGS, **variables)
+    on_linux = subprocess.run(launcher.command(*words), env=lab, capture_output=True, check=False)
+    stores = json.loads(done.stdout)["stores"]
+    assert stores
+    assert stores == json.loads(on_linux.stdout)["stores"]
+    assert stores[0]["name"] in (night.place("ines")[1] / "scan.html").read_text(encoding="utf-8")
+
+
+ALL = (
+    protected,
+    verifies,
+    finds_changes,
+    checks_certificates,
+    names_missing_protections,
+    refuses,
+    scans,
+)

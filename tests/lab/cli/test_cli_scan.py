@@ -92,11 +92,20 @@ def test_a_refused_list_of_inaccessible_databases_is_unchecked(lab, fault):
     assert ids_of(scan(lab, *LOCKS)) == {"unread:mi-a/inaccessiblemanageddatabases"}
 
 
-def test_a_refusal_is_listed_with_its_code(lab, fault):
+def test_keys_that_a_vault_refuses_are_read_through_resource_manager(lab, fault):
     fault(kind="status", host=r"kv--we\..*", status=403, code="Forbidden")
     document = scan(lab, *LOCKS)
-    assert ids_of(document) == {"unread-keys:kv--we"}
+    assert ids_of(document) == set()
     assert outcomes_of(document, "vault: keys/versions") == {("refused", "403 Forbidden")}
+    assert outcomes_of(document, "Microsoft.KeyVault/vaults/keys/versions") == {("understood", "")}
+
+    fault(kind="status", path=".*/vaults/kv--we/keys.*", status=400, code="Surprise")
+    assert ids_of(scan(lab, *LOCKS)) == {"unread-keys:kv--we"}
+
+
+def test_a_subscription_is_also_found_by_its_name(lab):
+    assert scan(lab, "--subscription", "DRENGINE LAB")["subscriptions"] == 1
+    assert run_scan(lab, "--subscription", "production").returncode == 2
 
 
 @pytest.mark.parametrize(
@@ -117,7 +126,14 @@ def test_a_response_of_another_shape_is_reported_and_stops_nothing(lab, fault, p
 
 @pytest.mark.parametrize(
     "options",
-    [("--subscription", "production"), ("--vault", "a'b"), ("--hsm", "a", "--vault", "b")],
+    [
+        ("--subscription", ""),
+        ("--overwrite",),
+        ("--schedule", "cron"),
+        ("--heartbeat", "https://a"),
+        ("--vault", "a'b"),
+        ("--hsm", "a", "--vault", "b"),
+    ],
 )
 def test_bad_options_are_refused_before_any_request(lab, options):
     before = lab.last_seq()
@@ -135,4 +151,5 @@ def test_a_reader_gets_no_false_finding_in_a_rough_landing_zone(start_lab):
     with contextmanager(start_lab)(**options) as lab:
         document = scan(lab)
     through_group = {"unread-role:contoso--hsm/sqlmi-c"}
-    assert ids_of(document) == ids_of(document, "unchecked") == through_group
+    assert ids_of(document, "broken", "unchecked") == through_group
+    assert ids_of(document, "warning") == {"one-region:contoso-fog/contoso--hsm"}

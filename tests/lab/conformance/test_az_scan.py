@@ -85,6 +85,11 @@ def test_each_printed_remedy_ends_its_finding(lab, az):
         f"keyvault role assignment delete --hsm-name contoso--hsm --scope /keys --assignee-object-id {me}"
     )
     document = scan(lab, "--ignore", "no-lock:kv--ne")
+    assert ids_of(document) == {"unread-keys:contoso--hsm"}
+    refusal = {"kind": "status", "path": ".*/vaults/.*/keys.*", "status": 403, "count": 0}
+    commands.add_fault(lab.home, code="AuthorizationFailed", **refusal)
+    document = scan(lab, "--ignore", "no-lock:kv--ne")
+    commands.clear_faults(lab.home)
     assert ids_of(document) == {
         f"unread-keys:{name}" for name in ("kv--we", "kv--ne", "contoso--hsm")
     }
@@ -103,7 +108,7 @@ def test_the_guides_real_repair_ends_clean_and_its_recordings_name_nothing(
     tools(str(AZ))
     spare = InstanceSpec("contoso-spare", REGION, (), "", resource_group="contoso-test")
     estate = EstateSpec(keys=(KeySpec("app"),), groups=(), standalone=(spare,))
-    _, check, create, protect, repair, clean_up = map(
+    *_, check, create, protect, repair, clean_up = map(
         commands_of, blocks_of("docs/scan.md", "console")
     )
     with contextmanager(start_lab)(estate=estate) as lab:
@@ -123,7 +128,7 @@ def test_the_guides_real_repair_ends_clean_and_its_recordings_name_nothing(
             assert done.returncode == 0, done.stderr
             return done.stdout
 
-        assert run(check).split() == ["0", "0"]
+        assert run(check).split() == ["0", "0", "0"]
         run(create)
         commands.set_clock(lab.home, advance_seconds=600, speed=60)
         run(protect)

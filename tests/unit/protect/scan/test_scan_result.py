@@ -22,6 +22,7 @@ from drengine.present.reading import (
     store_of,
 )
 from drengine.protect.scan.result import judge_tenant
+from drengine.protect.scan.summary import state_verdict
 
 SAFE = with_settings(healthy_vault(), purge_protection=True)
 SHOP = SAFE.consumers[0].resource
@@ -50,7 +51,7 @@ def test_the_scan_counts_the_databases_that_are_down_now():
 
 
 def test_a_named_vault_without_consumers_says_nothing_of_other_vaults():
-    assert "a key of kv " in judge_tenant(tenant_of(replace(SAFE, consumers=()))).headline
+    assert "a key of kv " in state_verdict(judge_tenant(tenant_of(replace(SAFE, consumers=()))))[0]
 
 
 def test_a_key_that_was_not_read_is_a_finding_until_it_is_ignored():

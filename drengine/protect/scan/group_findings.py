@@ -1,0 +1,80 @@
+"""Find the failover groups that wouldn't survive the loss of a region. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from drengine.common.azure_ids import group_of, region_key
+from drengine.common.shell import command
+from drengine.estate.access.reading import AccessReading
+from drengine.estate.azure_resources import FailoverGroup
+from drengine.estate.differences.serving import Replication, judge_replication, serving_regions
+from drengine.present.reading import TenantReading
+from drengine.protect.scan.findings import Level, ScanFinding
+
+_NOT_REPLICATED: Final = frozenset({"brazilsouth", "brazilsoutheast", "westus3"})
+"""These have a pair, but Microsoft doesn't replicate vaults to it ("Reliability in Key Vault")."""
+
+
+def list_group_findings(tenant: TenantReading) -> Iterator[ScanFinding]:
+    """Yield each group that doesn't replicate, or that depends on one region's key store."""
+    chains = {
+        chain.consumer.id.lower(): (chain.consumer, store.in_use)
+        for store in tenant.stores
+        for chain in store.diagnosis.chains
+    }
+    for group in tenant.groups:
+        if group.primary.lower() in tenant.silent_primaries:
+            continue  # that is an outage
+        if judge_replication([group.state]) is Replication.STOPPED:
+            yield _replication_finding(group)
+        if region_key(group.location) == region_key(group.partner_location):
+            continue
+        for member in (group.primary.lower(), group.secondary.lower()):
+            if member in chains:
+                consumer, reading = chains[member]
+                # A store in the member's own region is lost with it, and its partner takes over.
+                if reading.store and region_key(reading.store.location) != consumer.location:
+                    yield from _region_findings(tenant, group, consumer.name, reading)
+
+
+def _replication_finding(group: FailoverGroup) -> ScanFinding:
+    show = "az sql instance-failover-group show -g {} -l {} -n {}"
+    return ScanFinding(
+        f"replication:{group.name}".lower(),
+        Level.WARNING,
+        f"the failover group {group.name} doesn't replicate (its state is {group.state}), so a"
+        " failover would lose everything that was written since",
+        "Check that both instances are running, and can reach each other and their key.",
+        command(show, group_of(group.id), group.location, group.name),
+    )
+
+
+def _region_findings(
+    tenant: TenantReading, group: FailoverGroup, member: str, reading: AccessReading
+) -> Iterator[ScanFinding]:
+    """Yield a finding if a store outside a member's region has no second region."""
+    store = reading.hsm_name
+    region = region_key(reading.store.location) if reading.store else ""
+    if reading.hsm:
+        has_second_region = bool(serving_regions(reading.hsm))
+        advice, runbook = "Extend the HSM to a second region.", "mhsm-region-extend"
+    elif tenant.paired_regions is None:
+        message = f"whether Microsoft replicates {store}, on which {group.name} depends"
+        advice = "Scan again with the role Reader on the vault's subscription."
+        yield ScanFinding(f"unread:{store}/region", Level.UNCHECKED, message, advice)
+        return
+    else:
+        has_second_region = region in tenant.paired_regions - _NOT_REPLICATED
+        advice = "Microsoft doesn't replicate this vault. Give each instance a vault in its region."
+        runbook = "keyvault-pair-clone"
+    if not has_second_region:
+        yield ScanFinding(
+            f"one-region:{group.name}/{store}".lower(),
+            Level.WARNING,
+            f"the failover group {group.name} depends on {store}, which has only one region: if"
+            f" {region} is lost, {member} loses its key, too",
+            advice,
+            command("drengine explain {}", runbook),
+        )

@@ -1,0 +1,121 @@
+"""The verdict, the rules and the coverage of a scan, and its findings about failover groups."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from support.access_readings import healthy, with_resource
+from support.tenant_readings import renamed, tenant_of, with_version
+from support.vault_readings import healthy_vault, with_settings, with_unread_key
+
+from drengine.cli.check.scan_screen import render_first_screen, render_scan_page
+from drengine.cli.layout import Layout
+from drengine.common.errors import AzureError
+from drengine.estate.access.reading import Barrier
+from drengine.estate.azure_resources import Database, FailoverGroup, Instance
+from drengine.estate.consumers.key_users import list_path
+from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, SWITCHED
+from drengine.protect.scan.result import judge_tenant
+from drengine.protect.scan.summary import describe_coverage, group_by_rule, state_verdict
+
+SAFE = with_settings(healthy_vault(), purge_protection=True)
+SHOP = SAFE.consumers[0].resource.id
+GROUP = FailoverGroup("/fog", "fog", "rg", "home", "Primary", "CATCH_UP", "/a", SHOP, "away")
+ONLINE = [Database("orders", "Online"), Database("hr", "Online")]
+
+
+def ids_of(tenant):
+    return [finding.id for finding in judge_tenant(tenant).findings]
+
+
+def with_group(reading, group=GROUP, **more):
+    return tenant_of(with_resource(reading, location="away"), groups=(group,), **more)
+
+
+@pytest.mark.parametrize(
+    ("region", "paired", "expected"),
+    [
+        ("home", {"home"}, []),
+        ("home", set(), ["one-region:fog/kv"]),
+        ("westus3", {"westus3"}, ["one-region:fog/kv"]),
+        ("away", set(), []),
+        ("home", None, ["unread:kv/region"]),
+    ],
+)
+def test_a_vault_outside_a_members_region_needs_a_replica(region, paired, expected):
+    tenant = with_group(with_settings(SAFE, location=region), paired_regions=paired)
+    assert ids_of(tenant) == expected
+
+
+@pytest.mark.parametrize(("state", "rules"), [("Succeeded", []), ("Failed", ["one-region"])])
+def test_an_hsm_needs_a_second_region_that_serves(state, rules):
+    reading = healthy()
+    hsm = replace(reading.hsm, regions=("away",), region_states={"away": state})
+    group = replace(GROUP, secondary=reading.consumers[0].resource.id)
+    findings = judge_tenant(with_group(replace(reading, hsm=hsm), group)).findings
+    assert [finding.rule for finding in findings] == rules
+
+
+@pytest.mark.parametrize(("state", "ids"), [("SEEDING", []), ("SUSPENDED", ["replication:fog"])])
+def test_stopped_replication_is_a_finding_and_seeding_is_not(state, ids):
+    assert ids_of(tenant_of(groups=(replace(GROUP, state=state),))) == ids
+
+
+def test_a_missing_audit_log_is_only_a_note():
+    tenant = tenant_of(SAFE)
+    stores = (replace(tenant.stores[0], has_audit_log=False),)
+    result = judge_tenant(replace(tenant, stores=stores))
+    assert (result.findings, sum("audit log" in note for note in result.notes)) == ((), 1)
+
+
+def test_each_failed_list_has_its_own_id_unless_all_have_failed():
+    def ids_after(*kinds):
+        return ids_of(tenant_of(errors={list_path("s", kind): AzureError("no") for kind in kinds}))
+
+    assert ids_after(DISK_SET) == ["unread:s/diskencryptionsets"]
+    assert len(ids_after(DISK_SET, MANAGED_INSTANCE)) == 2
+    assert ids_after(MANAGED_INSTANCE, *SWITCHED) == ["unread:s"]
+
+
+@pytest.mark.parametrize(
+    ("tenant", "is_online"),
+    [
+        (tenant_of(SAFE, databases=ONLINE), True),
+        (tenant_of(SAFE, databases=[*ONLINE, Database("new", "Restoring")]), False),
+        (tenant_of(with_unread_key(SAFE, Barrier.ROLE), databases=ONLINE), False),
+        (tenant_of(with_version(SAFE, enabled=False), databases=ONLINE), False),
+    ],
+)
+def test_the_verdict_calls_the_databases_online_only_if_all_is_read_and_well(tenant, is_online):
+    assert ("All 2 databases are online." in state_verdict(judge_tenant(tenant))) is is_online
+
+
+def test_a_scan_that_found_nothing_says_where_it_looked():
+    result = judge_tenant(tenant_of(searched={"sub-1": True}))
+    screen = " ".join(render_first_screen(result, Layout(100, has_columns=True)))
+    assert ("sub-1" in screen, "No findings" in screen) == (True, False)
+
+
+def test_every_managed_instance_is_accounted_for():
+    def instance(resource_id, state="Ready"):
+        name = resource_id.rpartition("/")[2]
+        return Instance(resource_id, name, "rg", "home", state, "", "", ())
+
+    instances = (instance(SHOP), instance("/dev", "Stopped"), instance("/own"), instance("/far"))
+    result = judge_tenant(tenant_of(SAFE, instances=instances, rows={"/own": ()}))
+    states = [row["state"] for row in result.to_json()["instances"]]
+    assert states == ["covered", "stopped", "service-managed", "unread"]
+    assert all(name in describe_coverage(result) for name in ("1 of 4", "dev", "own", "far"))
+
+
+def test_each_rule_has_one_row_and_one_card_with_the_worst_first():
+    vaults = [renamed(SAFE, f"kv{number}", f"mi{number}") for number in range(6)]
+    vaults[3] = with_settings(vaults[3], purge_protection=False)
+    vaults[5] = with_version(vaults[5], enabled=False)
+    tenant = tenant_of(*vaults)
+    stores = tuple(replace(store, is_locked=False) for store in tenant.stores)
+    result = judge_tenant(replace(tenant, stores=stores))
+    rows = [(row.findings[0].rule, len(row.findings)) for row in group_by_rule(result.findings)]
+    assert rows == [("key-disabled", 1), ("no-purge-protection", 1), ("no-lock", 6)]
+    assert render_scan_page(result).count('<div class="card') == 3
