@@ -84,7 +84,7 @@ def find_remedy(
         return remedy
     if state.cause is Cause.INACCESSIBLE and state.has_no_own_role and consumer.principals:
         scope = f"/keys/{key_and_version(state.key_uri)[0]}"
-        grant = grant_command(hsm.name, consumer.principals[0], scope)
+        grant = grant_command(hsm.name, _key_principal(consumer), scope)
         remedy = Remedy("unless a group gives its identity a role on the key, assign one", grant)
     elif state.cause not in ACCESS_LOST:
         return remedy
@@ -144,9 +144,14 @@ def _remedy_for_cause(
         advice = "assign Cosmos DB's shared identity a role, and wait for it to confirm the key"
         return Remedy(advice, grant)
     if lacks_role and consumer.principals:
-        grant = grant_command(hsm.name, consumer.principals[0], f"/keys/{key}")
+        grant = grant_command(hsm.name, _key_principal(consumer), f"/keys/{key}")
         return Remedy("assign its identity a role on the key", grant)
     return Remedy("check that it can read its data", show)
+
+
+def _key_principal(consumer: Consumer) -> str:
+    """Return the identity that uses the key. A flexible server has another for its geo-backups."""
+    return (consumer.identity.principal if consumer.identity else "") or consumer.principals[0]
 
 
 def _advise_switch(consumer: Consumer, hsm: NamedHsm) -> str:

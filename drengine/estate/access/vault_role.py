@@ -32,11 +32,6 @@ def judge_vault_role(
     )
 
 
-def is_known_to_wrap(access: ConsumerAccess) -> bool:
-    """Whether Azure shows which identity uses the key, and which permissions it needs."""
-    return access.can_be_granted
-
-
 def has_lost_grant(chain: AccessChain) -> bool:
     """Whether a consumer's grant is proved missing: directly, or because nothing else is."""
     role = chain.links[Link.ROLE]

@@ -6,11 +6,17 @@ import pytest
 from support.access_readings import GROUP, IDENTITY, healthy, with_access, with_roles
 from support.vault_readings import USE, VAULT, VAULT_KID, healthy_vault, with_settings
 
-from drengine.azure.consumers import parse_graph_row
+from drengine.actions.access.read_access import read_consumer
+from drengine.actions.consumers.remedy import find_remedy
+from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
+from drengine.azure.consumers import parse_encryption_scope, parse_graph_row
+from drengine.azure.tenant_vaults import parse_vault_resource
+from drengine.common.addresses import NamedHsm
 from drengine.estate.access.chain import CauseKind, GrantRole, Link, LinkState
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import ConsumerAccess, RecordedAccess
-from drengine.estate.consumers.kinds import KINDS
+from drengine.estate.consumers.key_state import Cause, KeyState
+from drengine.estate.consumers.kinds import KINDS, STORAGE_ACCOUNT
 
 HOST = "kv.vault.azure.net"
 OTHER = IDENTITY.replace("for-tde", "a-second-one")
@@ -159,3 +165,36 @@ def test_in_an_hsm_a_mention_lacks_a_role_only_if_it_had_one_and_no_run_grants_o
     assert (cause.repair, cause.is_only_of_others, "own" in cause.command) == (None, True, True)
     (chain,) = diagnose(replace(had_role, recorded=RecordedAccess())).chains
     assert chain.links[Link.ROLE].state is LinkState.UNREAD
+
+
+def test_an_hsms_remedy_grants_the_identity_that_uses_the_key_and_not_the_first():
+    hsm = NamedHsm("contoso", "managedhsm.azure.net")
+    encryption = {**FLEXIBLE, "primaryKeyURI": f"{hsm.uri.rstrip('/')}/keys/tde"}
+    server = find(POSTGRES, {"dataEncryption": encryption}, host=hsm.host)
+    remedy = find_remedy(server, KeyState(Cause.NO_ROLE, "", server.key_uri), hsm, "sub")
+    assert (server.principals[0], "own" in remedy.command.split()) == ("system", True)
+
+
+async def test_a_disabled_encryption_scope_is_no_running_consumer():
+    account = {
+        "id": f"{GROUP}/providers/{STORAGE_ACCOUNT}/st",
+        "name": "st",
+        "type": STORAGE_ACCOUNT,
+    }
+    key = {"keyVaultProperties": {"keyUri": VAULT_KID}}
+    for state, is_running in (("Enabled", True), ("Disabled", False)):
+        scope = parse_encryption_scope(
+            account, {"name": "old", "properties": {**key, "state": state}}
+        )
+        access = await read_consumer(
+            None, NamedHsm("kv", "vault.azure.net"), scope, is_current=True
+        )
+        assert (access is not None) == is_running
+
+
+async def test_a_pending_endpoint_is_approved_by_key_vaults_own_command():
+    state = {"privateLinkServiceConnectionState": {"status": "Pending"}}
+    connection = {"id": f"{VAULT}/c", "properties": {"privateEndpoint": {"id": "pe"}, **state}}
+    vault = parse_vault_resource({"properties": {"privateEndpointConnections": [connection]}})
+    (fault,) = await read_endpoint_faults(None, vault, was_deleted=False, is_suspect=False)
+    assert fault.commands == (f"az keyvault private-endpoint-connection approve --id {VAULT}/c",)

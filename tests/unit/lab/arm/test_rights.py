@@ -43,6 +43,13 @@ def test_the_name_of_an_action_follows_from_the_request(
         ("guide", "POST", "Microsoft.KeyVault/locations/l/deletedManagedHSMs/h/purge", True),
         ("Reader", "POST", "Microsoft.PolicyInsights/checkPolicyRestrictions", True),
         ("Reader", "PUT", "Microsoft.KeyVault/managedHSMs/h", False),
+        ("Reader", "GET", "Microsoft.Sql/locations/l/serverKeyAzureAsyncOperation/o", True),
+        (
+            "Managed HSM contributor",
+            "GET",
+            "Microsoft.Sql/locations/l/serverKeyAzureAsyncOperation/o",
+            False,
+        ),
         ("Reader, Managed HSM contributor", "PUT", "Microsoft.KeyVault/managedHSMs/h", True),
         ("Managed HSM contributor", "GET", "Microsoft.Sql/managedInstances/i", False),
         (
