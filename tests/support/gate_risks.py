@@ -18,7 +18,7 @@ from support.snapshots import PIPE, WIDE, screen_text
 
 TERMINAL = replace(WIDE, height=35)
 RISKS = {
-    "a loss": r"\blos(t|es?|s)\b|destroy|drops?\b|missing|lack",
+    "a loss": r"\blos(t|es?|s)\b|destroy|drops?\b|missing|lack|offline|online again",
     "a final step": r"(can't|cannot) be undone|permanently",
     "a forced failover": r"\bforced? ",
     "access that returns": r"regain|access again",
@@ -29,6 +29,8 @@ RISKS = {
     "a value without a signature": r"unsigned|not signed",
 }
 """A short wording may use other words than the full one, but must name the same kind of risk."""
+
+_LOSES = re.compile(r"\b(is|are|be) (permanently )?lost\b|\bloses?\b|\bdestroy")
 
 
 ASKED_IN: dict[str, str] = {}
@@ -52,7 +54,9 @@ def read_requests(folder: Path) -> Iterator[tuple[str, dict]]:
     for first, *lines in filter(None, journals):
         for record in (json.loads(line) for line in lines if b'"gate.requested"' in line):
             runbook = json.loads(first)["body"]["runbook"]["name"]
-            yield f"{runbook}/{record['body']['step']}", record["body"]
+            body = record["body"]
+            signed = {name: body[name] for name in body.keys() - {"digest", "exchanges"}}
+            yield f"{runbook}/{body['step']}", signed
 
 
 def list_hidden_risks(body) -> Iterator[str]:
@@ -70,6 +74,8 @@ def list_hidden_risks(body) -> Iterator[str]:
     for caution in select_cautions(request.screen.cautions, Audience.APPROVER):
         if not is_shown(caution.text, caution.summary, caution.count_note):
             yield caution.text
+        elif _LOSES.search(caution.text) and not re.search(RISKS["a loss"], caution.summary):
+            yield f"a loss that only the full wording has: {caution.text}"
     for change in request.screen.changes:
         if not is_shown(change.text, change.short, change.count_note, change.known_holder):
             yield change.text

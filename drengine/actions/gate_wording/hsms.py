@@ -224,18 +224,17 @@ def describe_blob(fact: DeliveredBlob) -> Iterator[str]:
         yield abridge(
             f"The restore blob (the encrypted security domain) was created from {count}"
             f" ({origin['required']} needed); {signed} signed.",
-            LabelledText("Blob", f"From {count} ({origin['required']} needed); {signed} signed."),
+            LabelledText("Blob", f"Made from {count} ({origin['required']} needed); {signed} signed."),
         )
     else:
         yield abridge(
             "A restore blob (the encrypted security domain) was delivered, without a record of"
             " whose shares it was made from.",
-            LabelledText("Blob", "Custodians unknown."),
+            LabelledText("Blob", "It has no record of whose keys decrypted the security domain."),
         )
     yield abridge(
         f"Its SHA-256 is {fact['sha256']}.",
         LabelledText("Blob", f"SHA-256 {fact['sha256']}"),
-        LabelledText("Why", "The restore needs this domain."),
     )
 
 
