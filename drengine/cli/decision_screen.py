@@ -15,11 +15,9 @@ from typing import Final
 
 from drengine.cli import output
 from drengine.cli.layout import LabelRow, Layout
-from drengine.common import cautions
 from drengine.common.cautions import Caution
 
 MOST_ROWS: Final = 30
-LEAVE_INSTANCES: Final = cautions.LEAVE_INSTANCES
 _COLUMNS: Final = 100
 
 

@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 from drengine.cli.decisions.request_text import render_request
@@ -14,6 +15,7 @@ from drengine.common.cautions import Audience, select_cautions
 from drengine.engine.journal.sqlite import FILE_NAME, SqliteStore
 from drengine.engine.trust.approval import Asked
 from drengine.runs.decisions.offline import RequestFile
+from support.gate_facts import shipped_gates
 from support.snapshots import PIPE, WIDE, screen_text
 
 TERMINAL = replace(WIDE, height=35)
@@ -33,7 +35,41 @@ RISKS = {
 _LOSES = re.compile(r"\b(is|are|be) (permanently )?lost\b|\bloses?\b|\bdestroy")
 
 
-ASKED_IN: dict[str, str] = {}
+ASKED_IN = {
+    "test_custodians_are_replaced_by_the_runbook": ("custodian-rekey",),
+    "test_a_compromised_key_gets_a_new_version": ("key-retirement/approve-replace",),
+    "test_one_recover_finishes_the_procedure": ("mhsm-full-recovery/approve-adoption",),
+    "test_in_a_landing_zone_the_estate_is_as_before": ("mhsm-protect-again/approve-changes",),
+    "test_lost_copies_are_dropped_once": ("mhsm-protect-again/approve-reseed",),
+    "test_an_hsm_with_another_region_is_not_rebuilt": ("mhsm-region-failover/declare",),
+    "test_secondaries_come_first": ("sqlserver-ekm-repoint",),
+    # Only `make situations` plays these two.
+    "test_a_whole_key_that_nothing_needs_is_deleted": ("key-retirement/approve-delete",),
+    "test_where_the_original_is_gone": (
+        "mhsm-failback/approve-new",
+        "mhsm-failback/approve-upload",
+    ),
+    "test_the_drill_leads_from_the_situation_to_evidence_that_verifies[mhsm-full-recovery]": (
+        "sqlmi-repoint",
+    ),
+}
+"""The start of a test's name -> gates or runbooks. Each other gate asks in its runbook's drill."""
+
+NEVER_ASKED = ("mhsm-protect-again/approve-missing", "sqlmi-repoint-group/approve-repoint")
+"""The gates that no situation reaches. They are rendered only with sample facts."""
+
+
+@cache
+def name_tests() -> dict[str, str]:
+    """Return each shipped gate -> the start of the name of the test in which it must ask."""
+    tests = {asking: test for test, all_asking in ASKED_IN.items() for asking in all_asking}
+    names = {}
+    for gate, _ in shipped_gates():
+        runbook = gate.partition("/")[0]
+        drill = f"test_the_drill_leads_from_the_situation_to_evidence_that_verifies[{runbook}]"
+        if gate not in NEVER_ASKED:
+            names[gate] = tests.get(gate) or tests.get(runbook, drill)
+    return names
 
 
 def assert_gates_show_risks(folder: Path, test: str) -> None:
@@ -41,7 +77,7 @@ def assert_gates_show_risks(folder: Path, test: str) -> None:
     requests = list(read_requests(folder))
     hidden = [(gate, risk) for gate, body in requests for risk in list_hidden_risks(body)]
     assert hidden == []
-    expected = {gate for gate, name in ASKED_IN.items() if name in test}
+    expected = {gate for gate, name in name_tests().items() if test.startswith(name)}
     assert expected <= {gate for gate, _ in requests}
 
 

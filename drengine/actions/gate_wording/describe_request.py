@@ -23,7 +23,7 @@ from drengine.actions.gate_wording.earlier_announcements import is_earlier_annou
 from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS, choose_wording
 from drengine.actions.gate_wording.findings import caution_of
 from drengine.actions.gate_wording.overview import describe_overview, format_heading
-from drengine.actions.gate_wording.phrases import NAMES_WIDTH, bullets
+from drengine.actions.gate_wording.phrases import bullets
 from drengine.actions.gate_wording.principals import Principals
 from drengine.actions.gate_wording.screen import (
     LABELS,
@@ -43,6 +43,9 @@ from drengine.engine.trust.approval import Asked
 from drengine.estate.recovery.rows import abbreviate
 from drengine.runbook.types.findings import ANNOUNCES, PRINCIPALS
 from drengine.runbook.types.gate_context import GateContext
+
+_NAMES_WIDTH: Final = 60
+"""The columns for a change's names on a full screen."""
 
 _MEMBERS: Final = frozenset(
     {"step", "ask", "facts", "findings", "context", "generation", "approvals", "roles"}
@@ -161,7 +164,7 @@ def _sum_up_changes(parts: list[ScreenPart]) -> Iterator[ListedChange]:
         if names:
             text = f"{change.text}: {', '.join(names)}"
             first = (
-                format_names(names) if change.is_irreversible else abbreviate(names, NAMES_WIDTH)
+                format_names(names) if change.is_irreversible else abbreviate(names, _NAMES_WIDTH)
             )
             short = f"{change.text}: {first}"
         yield replace(change, text=_make_printable(text), short=_make_printable(short))

@@ -224,7 +224,9 @@ def describe_blob(fact: DeliveredBlob) -> Iterator[str]:
         yield abridge(
             f"The restore blob (the encrypted security domain) was created from {count}"
             f" ({origin['required']} needed); {signed} signed.",
-            LabelledText("Blob", f"Made from {count} ({origin['required']} needed); {signed} signed."),
+            LabelledText(
+                "Blob", f"Made from {count} ({origin['required']} needed); {signed} signed."
+            ),
         )
     else:
         yield abridge(

@@ -13,9 +13,7 @@ from drengine.common.times import instant_ms, utc_text
 from drengine.estate.consumers.gaps import principal_of
 from drengine.estate.recovery.rows import abbreviate
 
-NAMES_WIDTH: Final = 60
-"""How many columns a list of names may take on a full screen."""
-
+_NAMES_WIDTH: Final = 60
 _ACTIVATION: Final = {"Active": "active", "NotActivated": "not activated yet"}
 
 
@@ -35,7 +33,7 @@ def join_names(names: Iterable[str]) -> str:
 def name_many(before: str, names: Sequence[str], after: str, cause: Cause | None = None) -> str:
     """Return a sentence around names that the first screen sums up. A `cause` makes it warn."""
     sentence = f"{before}{join_names(names)}{after}"
-    short = f"{before}{abbreviate(names, NAMES_WIDTH)}{after}"
+    short = f"{before}{abbreviate(names, _NAMES_WIDTH)}{after}"
     return abridge(sentence, Caution(cause, sentence, short) if cause else short)
 
 

@@ -140,7 +140,10 @@ def describe_rollback(fact: RollbackEffects) -> Iterator[str]:
         yield "No inventory lists the backup's keys, so older versions may be lost, too."
     elif not lost:
         yield "According to the inventory, the backup has all of them."
-    yield from bullets("These key versions will be restored:", fact["would_come_back"])
+    if restored := fact["would_come_back"]:
+        heading, *versions = bullets("These key versions will be restored:", restored)
+        yield abridge(heading, f"{format_count(len(restored), 'key version')} will be restored.")
+        yield from map(abridge, versions)
     yield from bullets("These TDE protectors will be lost:", fact["lost_protectors"])
     yield from bullets("The backup may lack these TDE protectors:", fact["unsure_protectors"])
 

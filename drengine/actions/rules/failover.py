@@ -26,7 +26,7 @@ from drengine.runbook.types.findings import BRIEF, Finding, Findings, block, blo
 
 FAILOVER_GROUPS: Final = f"{DOCS}azure-sql/managed-instance/failover-group-sql-mi"
 UNREPLICATED: Final = (
-    "The FORCED failover loses all writes that weren't replicated yet (amount unknown) in"
+    "The FORCED failover permanently loses the writes that weren't replicated (amount unknown) in"
 )
 _EARLIER_FAILOVER: Final = "earlier-failover"
 

@@ -11,14 +11,13 @@ from drengine.actions.gate_wording.principals import LOOKUP_HINT
 from drengine.actions.gate_wording.screen import ApprovalScreen, ListedChange
 from drengine.cli import output
 from drengine.cli.decision_screen import (
-    LEAVE_INSTANCES,
     Detail,
     choose_wording,
     fit_decision,
     pack_sentences,
 )
 from drengine.cli.layout import LabelRow, Layout, current_layout
-from drengine.common.cautions import Audience, Cause, Caution, select_cautions
+from drengine.common.cautions import LEAVE_INSTANCES, Audience, Cause, Caution, select_cautions
 from drengine.common.text import format_names, one_line
 from drengine.runbook.types.plan import PLANNED_CHANGE
 from drengine.runs.decisions.offline import RequestFile

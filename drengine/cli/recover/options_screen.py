@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from drengine.cli import output
 from drengine.cli.decision_screen import (
-    LEAVE_INSTANCES,
     Detail,
     choose_wording,
     fit_decision,
@@ -17,7 +16,7 @@ from drengine.cli.decision_screen import (
 )
 from drengine.cli.layout import LabelRow, Layout
 from drengine.cli.recover.chain_screen import LABEL_WIDTH, Diagnosed, render_chains
-from drengine.common.cautions import Cause, Caution
+from drengine.common.cautions import LEAVE_INSTANCES, Cause, Caution
 from drengine.estate.recovery.rows import ResourceRow, sum_up
 
 _COLUMN_LABELS: Final = ("", "Keys back", "Changes", "Consumers", "Drawback")

@@ -10,14 +10,13 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from drengine.cli import output
-from drengine.cli.decision_screen import LEAVE_INSTANCES
 from drengine.cli.layout import LabelRow, Layout, current_layout
 from drengine.cli.recover.chain_screen import LABEL_WIDTH, describe_outage, render_chains
 from drengine.cli.recover.describe_options import describe_in_full
 from drengine.cli.recover.options_screen import stack_options
 from drengine.cli.terminal import command_arguments
 from drengine.common.azure_ids import is_same_id
-from drengine.common.cautions import Caution
+from drengine.common.cautions import LEAVE_INSTANCES, Caution
 from drengine.common.shell import command
 from drengine.common.text import format_count, one_line
 from drengine.common.times import DAY_MS, instant_ms, minutes, utc_seconds

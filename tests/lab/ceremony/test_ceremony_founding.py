@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from support import launcher
+from support.gate_risks import assert_gates_show_risks
 
 from drengine.ceremony.documents.domain import parse_security_domain
 from drengine.lab import commands
@@ -104,6 +105,7 @@ def test_custodians_are_replaced_by_the_runbook_and_by_hand(living):
         assert "Maker 1" in shown
         ended = run("resume", "@latest", code=0 if gate == "confirm-destruction" else 5)
     assert "  finished\n" in ended
+    assert_gates_show_risks(folder, "test_custodians_are_replaced_by_the_runbook")
     assert json.loads(run("status", "-o", "json"))["status"] == "finished"
     kept = folder / "kept.json"
     run("ceremony", "keep", "@latest", "download", "--out", kept)

@@ -104,3 +104,17 @@ def test_a_sql_server_on_a_machine_is_said_to_need_a_script():
         ("Not confirmed that these accept a new key URI", ["app"]),
         ("Each of these needs a script and a restart after the run", ["SQL Server S"]),
     ]
+
+
+def test_after_a_live_view_a_failed_step_shows_its_remedy_but_no_next_line_twice(
+    capsys, monkeypatch
+):
+    errors = [
+        {"hint": "Link that key: az sql mi key create"},
+        {"hint": "az role create", "commands": ["az role create"], "traits": []},
+        {"hint": progress.resume_hint("r-0123456789ab")},
+    ]
+    stuck = [(SimpleNamespace(run="r-0123456789ab"), None, error) for error in errors]
+    monkeypatch.setattr(progress, "stuck_steps", lambda _: stuck)
+    progress.show_remedies_after_stop(None)
+    assert capsys.readouterr().out == "→ Link that key: az sql mi key create\n"
