@@ -12,7 +12,7 @@ from typing import Final
 
 from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_seconds
-from drengine.estate.backup_folders import recorded_folders
+from drengine.estate.backup_folders import complete_folders
 from drengine.estate.differences.check_snapshot import MISSING, batch_of
 from drengine.estate.differences.estate import named_hsm
 from drengine.estate.differences.inventory_losses import (
@@ -68,7 +68,7 @@ def list_known_versions(inventory: Inventory) -> Iterator[KnownVersion]:
     hsm = named_hsm(inventory)
     used = {name for consumer in list_consumers(inventory, hsm) for name, _ in consumer.versions}
     # A pre-restore backup is newer than the keys, but doesn't have them.
-    newest = list(backups_for(hsm.name, recorded_folders(inventory), lineage_of(inventory)).usable)
+    newest = list(backups_for(hsm.name, complete_folders(inventory), lineage_of(inventory)).usable)
     for entry in list_vanished(inventory):
         yield KnownVersion(
             *version_id(entry["key"]),
