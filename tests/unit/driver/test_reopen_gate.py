@@ -93,6 +93,13 @@ def test_the_second_request_says_why_it_asks_and_which_steps_are_done():
     assert "{" not in shown
 
 
+def test_the_second_request_has_the_fact_that_has_changed_as_new():
+    small = voided_run(None, None, REFUSED)
+    small.backup = "the one of Friday"
+    small.drive()
+    assert small.requests()[1]["context"]["asked_again"]["new"] == ["backup: the one of Friday"]
+
+
 def test_rules_are_told_of_the_steps_of_child_runs():
     small = voided_run(None, None, REFUSED)
     assert small.own_work == OwnWork()
