@@ -29,11 +29,13 @@ JOB = Operation(OperationKind.ARM, "https://source.managedhsm.azure.net/backup/1
 def step(**more: Any) -> Any:
     """Return the backup step of an HSM that refuses each backup, and whose jobs never end."""
     running = AsyncMock(return_value=OperationStatus(OperationState.RUNNING))
-    folders = AsyncMock(return_value=["mhsm-source-2026111810120000"])
+    sizes = {"mhsm-source-2026111810120000": 900, "mhsm-source-2026111910120000": 1}
+    folders = AsyncMock(return_value=list(sizes)[:1])
+    blobs = AsyncMock(side_effect=lambda _, prefix: [SimpleNamespace(size=sizes[prefix[:-1]])])
     cloud = SimpleNamespace(
         hsm=lambda _: SimpleNamespace(start_backup=AsyncMock(side_effect=BUSY)),
         operations=SimpleNamespace(poll=running),
-        storage=SimpleNamespace(list_folders=folders),
+        storage=SimpleNamespace(list_folders=folders, list_blobs=blobs),
     )
     return context(cloud, inputs={"storage_identity": "/identity"}, now_ms=NOW_MS, **more)
 
