@@ -111,7 +111,7 @@ def test_after_a_live_view_a_failed_step_shows_its_remedy_but_no_next_line_twice
 ):
     errors = [
         {"hint": "Link that key: az sql mi key create"},
-        {"hint": "az role create", "commands": ["az role create"], "traits": []},
+        {"hint": "az role create", "remedy_commands": ["az role create"], "traits": []},
         {"hint": progress.resume_hint("r-0123456789ab")},
     ]
     stuck = [(SimpleNamespace(run="r-0123456789ab"), None, error) for error in errors]
