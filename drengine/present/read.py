@@ -437,25 +437,31 @@ class TenantReader:
                 for name in pair.vaults
             )
         }
-        versions = {}
+        versions, unread = {}, {}
         for reading, live in vaults:
             if live is None:
                 continue
             vault = Vault(live.id, live.name, live.location, f"https://{reading.host}", "", True)
             for name in sorted(names):
                 listed = await self._list_versions(reading, vault, name, pair)
-                if listed is not None:  # otherwise it is reported as not compared
+                if isinstance(listed, Unread):
+                    unread[reading.hsm_name] = listed
+                else:
                     versions[reading.hsm_name, name] = listed
-        return replace(pair, versions=versions, keys=tuple(sorted(names)))
+        return replace(pair, versions=versions, keys=tuple(sorted(names)), unread=unread)
 
     async def _list_versions(
         self, reading: AccessReading, vault: Vault, name: str, pair: VaultPair
-    ) -> Sequence[KeyVersion] | None:
-        if not reading.is_shut_out:
-            with suppress(AzureError):
+    ) -> Sequence[KeyVersion] | Unread:
+        why = reading.keys[0].unread if reading.is_shut_out else None
+        if why is None:
+            try:
                 return await self.cloud.vaults.versions(vault, name)
+            except AzureError as error:
+                why = Unread.of(error)
         consumers = [user.consumer for user in pair.users]
-        return await list_versions(self.cloud, vault.id, name, consumers)
+        listed = await list_versions(self.cloud, vault.id, name, consumers)
+        return why if listed is None else listed
 
     async def _try(self, path: str, reading: Awaitable[T], default: S) -> T | S:
         try:

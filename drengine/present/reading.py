@@ -12,7 +12,7 @@ from drengine.common.azure_ids import is_same_uri
 from drengine.common.errors import AzureError
 from drengine.estate.access.chain import Diagnosis
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.reading import AccessReading
+from drengine.estate.access.reading import AccessReading, Unread
 from drengine.estate.azure_resources import (
     Consumer,
     Database,
@@ -74,12 +74,14 @@ class VaultPair:
     Attributes:
         keys: the names of the keys that they have linked from either vault.
         versions: vault and key name -> its versions. What couldn't be read is absent.
+        unread: a vault's name -> why some of its versions are absent.
     """
 
     vaults: tuple[str, str]
     users: tuple[KeyUser, ...]
     keys: tuple[str, ...] = ()
     versions: Mapping[tuple[str, str], Sequence[KeyVersion]] = field(default_factory=dict)
+    unread: Mapping[str, Unread] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

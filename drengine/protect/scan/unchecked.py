@@ -37,11 +37,9 @@ def list_unchecked(tenant: TenantReading) -> Iterator[ScanFinding]:
     for store in tenant.stores:
         yield from _unread_in_store(store, principal)
     for pair in tenant.pairs:
-        stores = [store.in_use for store in tenant.stores if store.name in pair.vaults]
-        for reading in (reading for reading in stores if reading.vault and reading.store):
-            if any((reading.hsm_name, key) not in pair.versions for key in pair.keys):
-                why = Unread(Barrier.ROLE, "", store="vault")
-                yield _unread_inside(reading, "the keys", why, principal)
+        for store in tenant.stores:
+            if why := pair.unread.get(store.name):
+                yield _unread_inside(store.in_use, "the keys", why, principal)
 
 
 def _name_read(path: str, failed: Collection[str]) -> str:

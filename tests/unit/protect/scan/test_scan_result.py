@@ -125,6 +125,13 @@ def test_a_pair_is_compared_by_versions_and_public_keys():
     }
 
 
+def test_a_pair_that_a_server_error_hides_asks_for_no_role():
+    unread = {"kv": Unread(Barrier.OTHER, "503", is_transient=True)}
+    pair = VaultPair(("kv", "kv2"), (KeyUser(SHOP),), ("tde",), unread=unread)
+    (finding,) = judge_tenant(tenant_of(SAFE, pairs=(pair,))).findings
+    assert (finding.id, finding.command) == ("unread-keys:kv", "")
+
+
 def test_ignoring_a_missing_version_does_not_hide_the_next_rotation():
     def tenant_with(*numbers):
         versions = [KeyVersion("tde", row * 32, VAULT_KID, "RSA", (), True) for row in numbers]
