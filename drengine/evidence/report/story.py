@@ -9,6 +9,7 @@ from drengine.common.json_values import count, mapping, objects, text
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import FoundLoss, LossCause
 from drengine.estate.recovery.outcome import Verdict
+from drengine.estate.recovery.purpose import UNDELETES_HSM
 from drengine.evidence.facts.accepted_risks import list_causes
 from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.types import EvidenceFacts, FailoverFacts
@@ -106,6 +107,8 @@ def _describe_remedy(facts: EvidenceFacts) -> str:
     began = f"{person(facts.initiator)} started the recovery on {minute(facts.created.at_ms)}"
     if replaces_primary(facts):
         return f"{describe_recovery(facts)}."
+    if any(step.action == UNDELETES_HSM for step in facts.steps):
+        return f"It was undeleted, after {began}."
     if not find_diagnosis(facts):
         recovery = describe_recovery(facts, is_source_named=not facts.lost_region)
         return f"{recovery}, after {began}."
