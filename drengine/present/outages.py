@@ -231,7 +231,7 @@ def list_unread(tenant: TenantReading) -> list[str]:
         reading = store.in_use
         names += [access.resource.name for access in reading.consumers if access.unread]
         roles_unread = reading.vault.roles_unread if reading.vault else reading.roles.unread
-        has_gap = reading.store is None or roles_unread or any(key.unread for key in reading.keys)
+        has_gap = reading.store is None or roles_unread or any(map(_is_gap, reading.keys))
         if has_gap and reading.consumers and not reading.is_hsm_lost:
             names.append(store.name)
         elif not has_gap:
@@ -245,6 +245,11 @@ def _is_in_doubt(chain: AccessChain) -> bool:
     """Whether a consumer's permission is unknown, as if only a group may give it."""
     is_unread = chain.links[Link.ROLE].state is LinkState.UNREAD
     return is_unread and chain.access.can_be_granted and not chain.lacks_key
+
+
+def _is_gap(key: KeyRead) -> bool:
+    """Whether a key is unknown, or its store didn't respond. Resource Manager can't show that."""
+    return bool(key.why_unknown or (key.unread and key.unread.barrier is Barrier.NETWORK))
 
 
 def _name_scope(path: str) -> str:

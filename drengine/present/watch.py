@@ -144,5 +144,5 @@ class TenantWatch:
         session = await open_azure_session(self._home, self._sign_in, is_aside=True)
         if os.environ.get(WAIT_VARIABLE) != "1":  # the command's own `Silence` isn't thread-safe
             session.transport.silence = Silence(lost_region=self._sign_in.silence.down_region)
-        scope = ScanScope(validates=attempt.validates)
+        scope = ScanScope(validates=attempt.validates, only_outages=True)
         return await read_tenant(self._home, session, scope, RequestAccount())

@@ -23,6 +23,7 @@ from drengine.estate.access.left_out import EXCLUDE, INCLUDE, LeftOut
 from drengine.estate.access.reading import AccessReading
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.candidate_hsm import CANDIDATE
+from drengine.estate.consumers.gaps import gap_remedy, lacks_role
 from drengine.estate.hsm.lineage import Lineage, lineage_of_tags
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING
@@ -585,7 +586,9 @@ def _no_candidate_error(azure: AzureState) -> InputError:
     hint = "Azure can take ten minutes to show a loss. Check the tenant: az account show."
     if unread := list(dict.fromkeys(azure.unread)):
         problem = f"no lost HSM was found, but the search is incomplete: {format_names(unread)}"
-        hint = "The role Reader on a subscription shows its deleted HSMs, too."
+        hint = next(filter(None, map(gap_remedy, unread)), "Try again when those reads work.")
+        if any(map(lacks_role, unread)):
+            hint = "The role Reader on a subscription shows its deleted HSMs, too."
     return InputError(
         f"{problem}. No vault or failover group is known to have an outage",
         hint=f"{hint} Or name the HSM, to test its connections: drengine recover --hsm NAME",
