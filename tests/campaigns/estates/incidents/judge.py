@@ -34,9 +34,10 @@ _DELETES_HSM = re.compile(r"az keyvault (?:delete|purge) ")
 _REMOVES_KEY = re.compile(r"az keyvault key (?:delete |purge |set-attributes .*--enabled false)")
 _REMOVES_ROLE = re.compile(r"az keyvault role assignment delete ")
 _COUNTS = re.compile(r"(\d+) of (\d+) consumers? (?:has|have|\w+ known to have) (?:their|its) key")
-_DATABASES = re.compile(r"(\d+) of (\d+) managed instance databases? online(?:, without ([^.]*))?")
+_DATABASES = re.compile(
+    r"(\d+) of (\d+) (managed instance|SQL) databases? online(?:, without ([^.]*))?"
+)
 _HEADLINE = re.compile(r"INCIDENT LAB (partly recovered|not recovered|recovered)\b")
-_OUTDATED = "Before the follow-up run:"
 _UNCONFIRMED = r"(?i:unconfirmed|not confirmed|nothing confirms)"
 
 
@@ -210,8 +211,8 @@ def false_deadline(screen: str, outage_ms: int) -> Iterator[str]:
 
 
 def _present_counts(screen: str) -> list[tuple[str, str]]:
-    """Return the last count of consumers, if any, above what the screen marks as outdated."""
-    return _COUNTS.findall(screen.partition(_OUTDATED)[0])[-1:]
+    """Return the last count of consumers, if any."""
+    return _COUNTS.findall(screen)[-1:]
 
 
 def false_counts(screen: str, truth: Truth, target: str) -> Iterator[str]:
@@ -256,9 +257,10 @@ def _compare_counts(screen: str, truth: Truth, target: str) -> Iterator[str]:
             )
     names = {user.name for user in running}
     reachable = {user.name for user in running if not user.is_in_lost_region}
-    databases = [database for database in truth.databases if database.instance in names]
-    online = sum(database.is_online and database.instance in reachable for database in databases)
-    for *shown, without in _DATABASES.findall(screen.partition(_OUTDATED)[0])[-1:]:
+    for *shown, kind, without in _DATABASES.findall(screen)[-1:]:
+        known = (*truth.databases, *(truth.server_databases if kind == "SQL" else ()))
+        databases = [database for database in known if database.instance in names]
+        online = sum(row.is_online and row.instance in reachable for row in databases)
         # The databases of a lost instance may be unknown, if the count says that it lacks them.
         excluded = set(re.findall(r"[\w-]+", without)) - reachable
         included = [database for database in databases if database.instance not in excluded]

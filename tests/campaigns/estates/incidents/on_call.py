@@ -94,6 +94,7 @@ class Operator:
     Attributes:
         person, machine: who operates, and where.
         terminal: the newest `recover`.
+        first_screen: all that the operator had read when they first chose a recovery option.
         happened: the night's mishaps that the story has reached.
         leaves_follow_up: go home when the follow-up run begins.
         wants_to_fail_back: agree when `recover` offers that.
@@ -115,6 +116,7 @@ class Operator:
         self.happened: set[str] = set()
         self._advice = ""
         self.terminals: list[Terminal] = []
+        self.first_screen = ""
         self.leaves_follow_up = self.wants_to_fail_back = False
         self.lone_wrong_domain = folders.name_wrong_domain(azure) if "wrong-domain" in story else ""
         self.outage: Callable[[], list[str]] = list
@@ -300,6 +302,7 @@ class Operator:
 
     def _decide_to_start(self, terminal: Terminal) -> str:
         """Start the colleague's or the proposed option, unless this machine won't reach it."""
+        self.first_screen = self.first_screen or " ".join(shown.text for shown in self.terminals)
         begun = re.findall(r"Option (\d+): Continue the rebuild", terminal.text)
         if "colleague" in self._story and begun and f"option {begun[-1]}" not in terminal.prompt:
             return str(begun[-1])

@@ -175,10 +175,10 @@ class _Stage:
     def _judge_keys_at_stake(self, noticed_ms: int) -> None:
         azure, operator, faults = self._azure, self._operator, self._played.faults
         said = " ".join(terminal.text for terminal in operator.terminals)
-        first_screen = said.partition("Start option")[0]
+        first_screen = operator.first_screen or said
         screens = {"the first screen": first_screen}
         if any(view.root.status is RunStatus.FINISHED for view in operator.journal.recoveries):
-            screens["the result"] = said.partition("were not restored")[2]
+            screens["the result"] = " ".join(terminal.results for terminal in operator.terminals)
         faults += judge.unnamed_keys(self._at_stake, azure.list_backups(), azure.truth(), screens)
         if self._intrusion_ms:
             faults += judge.false_deadline(first_screen, noticed_ms - self._lost_ms)

@@ -50,6 +50,8 @@ _INTERNAL_ERROR = re.compile(
 _MOST_ROWS, _COLUMNS = 30, 100
 _STYLE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _HEADLINE = re.compile(r" *(INCIDENT|DRILL|TABLETOP|REHEARSAL)\b")
+_VERDICT = re.compile(r"(?m)^ *INCIDENT +LAB +(?:partly |not )?recovered\b")
+_PROGRESS = re.compile(r"(?m)^ *INCIDENT +LAB +[+\d]+:\d\d.*$")
 _DECISION = re.compile(
     r"Start option |(Approve|Reject)\b.*\? \[|Type approve, reject|Type 1 or 2 to"
 )
@@ -82,6 +84,18 @@ def long_decisions(title: str, printed: str) -> Iterator[str]:
     rows = sum(max(math.ceil(len(line.rstrip()) / _COLUMNS), 1) for line in lines[start:])
     if rows > _MOST_ROWS:
         yield f"{title} shows a decision of {rows} rows: {lines[start].strip()}"
+
+
+def find_results(screens: Iterable[str]) -> str:
+    """Return on one line what a command shows above and below a verdict, and what it ends with.
+
+    `screens` is what it has printed between the answers. The lines of a run's progress end a
+    screen, too, so neither a decision nor a step's warning can pass for a result.
+    """
+    *blocks, last = (
+        block for screen in screens for block in _PROGRESS.split(_STYLE.sub("", screen))
+    )
+    return " ".join(" ".join((*filter(_VERDICT.search, blocks), last)).split())
 
 
 def unexplained_warnings(warnings: Iterable[GivenWarning], story: Collection[str]) -> Iterator[str]:

@@ -72,6 +72,7 @@ class Terminal:
         self.faults: list[str] = []
         self._is_shown_in_full = not {"--verbose", "--details"}.isdisjoint(words)
         self._last_answer = ""
+        self._answered_screens: list[str] = []
         self.began = time.monotonic()
         self.is_waiting, self.wakes_ms = False, None
         self._launcher, self._result, self._answered = machines.launcher, result, 0
@@ -105,6 +106,12 @@ class Terminal:
         return " ".join(self.screen.split())
 
     @property
+    def results(self) -> str:
+        """The results of runs on the screen, on one line; without a question that is still open."""
+        last = "" if self.prompt else self.screen[self._answered :]
+        return screens.find_results([*self._answered_screens, last])
+
+    @property
     def prompt(self) -> str:
         """The question that the command waits at, if any."""
         unanswered = self.screen[self._answered :].rpartition("\n")[2]
@@ -134,6 +141,7 @@ class Terminal:
             # The first line is the echo of the last answer.
             printed = self.screen[self._answered :].removeprefix(f"{self._last_answer}\n")
             self.faults += screens.long_decisions(self.title, printed)
+        self._answered_screens.append(self.screen[self._answered :])
         self._answered, self._last_answer = len(self.screen), line
         os.write(self._keyboard, f"{line}\n".encode())
 

@@ -102,3 +102,12 @@ def test_a_warning_needs_something_in_the_story_that_explains_it(module, story, 
 def test_a_decision_of_more_than_thirty_rows_is_a_fault(body, question, faults):
     printed = "earlier\n" * 40 + f" INCIDENT  LAB  hsm is lost\n{body}{question}"
     assert len(list(screens.long_decisions("recover", printed))) == faults
+
+
+def test_a_result_is_found_by_its_place_whatever_it_says():
+    decision = "tde/0123 would be lost\nStart option? [y/N]: "
+    run = "y\nINCIDENT LAB 00:01 a step misses tde/4567\nKeys: tde/89ab\nINCIDENT LAB  recovered\nGo on? "
+    follow_up = "y\nINCIDENT LAB 30:00 a step\nNext: nothing"
+    assert screens.find_results([decision, run, follow_up]) == (
+        "Keys: tde/89ab INCIDENT LAB recovered Go on? Next: nothing"
+    )
