@@ -11,7 +11,6 @@ from collections.abc import Collection
 from functools import cache
 from typing import Final
 
-from drengine.common.earlier_wordings import without_output as without_output  # noqa: PLC0414
 from drengine.common.secret import MASK, NOT_KEPT
 from drengine.runbook.input_types import looks_secret
 

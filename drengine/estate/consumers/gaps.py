@@ -68,6 +68,11 @@ def principal_of(gap: str) -> str:
     return cause_of(gap).get("principal", "")
 
 
+def lacks_role(gap: str) -> bool:
+    """Return whether a gap is a read that was refused for a missing role."""
+    return cause_of(gap).get("failure") == Failure.ROLE
+
+
 class GapRemedy(NamedTuple):
     """What to do about an unchecked scope: any advice, and any command with what it is for."""
 

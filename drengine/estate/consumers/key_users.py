@@ -16,9 +16,7 @@ from drengine.estate.azure_resources import (
     Protector,
     RoleAssignment,
 )
-from drengine.estate.consumers.gaps import GapText, load_gaps
-from drengine.estate.consumers.gaps import principal_of as principal_of  # noqa: PLC0414
-from drengine.estate.consumers.gaps import with_remedy as with_remedy  # noqa: PLC0414
+from drengine.estate.consumers.gaps import GapText, load_gaps, principal_of
 from drengine.estate.consumers.kinds import KINDS, MANAGED_INSTANCE, SQL_SERVER, kind_of
 from drengine.estate.consumers.named_servers import lists_key, server_principal, title_of
 from drengine.estate.hsm.roles import ADMINISTRATOR, WITHOUT_KEY_USE

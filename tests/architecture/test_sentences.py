@@ -1,0 +1,60 @@
+"""Code decides by data, and not by the words of drengine's sentences."""
+
+from __future__ import annotations
+
+import pytest
+from architecture.searched_sentences import FROM_OUTSIDE, NOT_ENGLISH, list_searches
+from architecture.source import Module, parse_package
+
+pytestmark = pytest.mark.expensive
+
+EXCEPTIONS = [
+    place for places in (*FROM_OUTSIDE.values(), *NOT_ENGLISH.values()) for place in places
+]
+
+
+def covers(exception: str, place: str) -> bool:
+    return place == exception if ":" in exception else place.startswith(exception)
+
+
+def test_no_code_searches_or_cuts_a_sentence_of_drengine():
+    places = list_searches(parse_package())
+    unexpected = [place for place in places if not any(covers(rule, place) for rule in EXCEPTIONS)]
+    assert sorted(unexpected) == [], "give the error, finding or task a member or a Trait"
+    unused = [rule for rule in EXCEPTIONS if not any(covers(rule, place) for place in places)]
+    assert unused == [], "no longer needs an exception"
+
+
+@pytest.mark.parametrize(
+    "search",
+    [
+        "GRANT in error.hint",
+        '"drengine" not in str(error.get("hint"))',
+        'finding["message"].startswith(word)',
+        'f"when {region} is back" in text',
+        'line.replace("can be reached", "is confirmed")',
+        'line.partition(" (")[0]',
+        '";" in note.text',
+        "text.endswith((OTHER, SHARED))",
+        "ANSWERED.match(line)",
+        're.sub(r"\\d+", "", todo.advice)',
+        "names.isdisjoint(todo.message.lower().split())",
+    ],
+)
+def test_each_way_of_searching_a_sentence_is_noticed(search):
+    source = f'ANSWERED = re.compile(r".* answered 403")\ndef decide(): return {search}'
+    modules = {"a.py": Module(source), "b.py": Module('SHARED = "was down"')}
+    assert list_searches(modules) == {"a.py:decide"}
+
+
+@pytest.mark.parametrize(
+    "code",
+    ['error.message.removesuffix(".")', 'hint.split("\\n")', '"id" in row', 'url.partition("?")'],
+)
+def test_what_depends_on_no_word_is_allowed(code):
+    assert list_searches({"a.py": Module(code)}) == set()
+
+
+def test_only_a_module_for_earlier_releases_may_read_sentences():
+    module = Module('"was down" in message')
+    assert list_searches({"a/earlier_x.py": module, "a/x.py": module}) == {"a/x.py:"}
