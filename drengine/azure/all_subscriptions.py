@@ -17,6 +17,8 @@ T = TypeVar("T")
 
 _GRAPH: Final = "/providers/Microsoft.ResourceGraph/resources"
 _PAGE_ROWS: Final = 1000
+_TOO_LARGE: Final = "ResponsePayloadTooLarge"
+"""Resource Graph refuses a page of more than 16 MB, and asks for fewer rows."""
 _FORBIDDEN: Final = 403
 
 ALL_SUBSCRIPTIONS: Final = "/subscriptions"
@@ -161,7 +163,14 @@ class Tenant:
         options: dict[str, Any] = {"$top": _PAGE_ROWS, "resultFormat": "objectArray"}
         while True:
             question = {"query": query, "options": options}
-            page = await self._documents.ask(what, _GRAPH, GRAPH_API, question)
+            try:
+                page = await self._documents.ask(what, _GRAPH, GRAPH_API, question)
+            except AzureError as error:
+                is_too_large = _TOO_LARGE in (error.service_code, *error.inner_codes)
+                if not is_too_large or options["$top"] == 1:
+                    raise
+                options = {**options, "$top": max(1, options["$top"] // 4)}
+                continue
             rows += page.get("data") or ()
             token = page.get("$skipToken")
             if not token:

@@ -72,11 +72,13 @@ from drengine.actions.sql import switch_checks
 from drengine.actions.sql.groups import discover_groups
 from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
 from drengine.common.errors import AzureError, DrError, JournalError, Waiting
+from drengine.common.gather import each
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.common.times import DAY_MS, MINUTE_MS, typed_ms, utc_seconds, utc_text
 from drengine.engine.state.operations import Operation, OperationState, OperationStatus
 from drengine.estate.backup_folders import (
+    find_leftovers,
     folder_prefix,
     folder_time_ms,
     is_folder_of,
@@ -114,6 +116,8 @@ from drengine.runbook.types.findings import STOPS, Finding, Findings, Severity, 
 from drengine.runbook.types.known_inputs import given_object
 from drengine.runbook.types.runbook import RunClass
 
+_MOST_SIZED: Final = 120
+"""How many folders are compared by size: five days of hourly attempts."""
 _BLOCKED: Final = "blocked"
 """The backup step's output: the HSM was busy with another backup or restore."""
 
@@ -316,10 +320,15 @@ def _has_backup_failed(ctx: StepContext) -> bool:
 async def _describe_last_backup(ctx: StepContext) -> str:
     """Return a clause with the time of the source's newest backup, or that it has none."""
     name = ctx.source.name
-    folders = await ctx.cloud.storage.list_folders(
-        await place_of(with_writable_container(ctx)), folder_prefix(name)
-    )
-    times = [folder_time_ms(folder) or 0 for folder in folders if is_folder_of(name, folder)]
+    place = await place_of(with_writable_container(ctx))
+    folders = await ctx.cloud.storage.list_folders(place, folder_prefix(name))
+    own = sorted(folder for folder in folders if is_folder_of(name, folder))[-_MOST_SIZED:]
+    listings = await each(lambda folder: ctx.cloud.storage.list_blobs(place, f"{folder}/"), own)
+    sizes = {
+        folder: sum(blob.size for blob in blobs)
+        for folder, blobs in zip(own, listings, strict=True)
+    }
+    times = [folder_time_ms(folder) or 0 for folder in sizes.keys() - find_leftovers(sizes)]
     return f"the last backup is of {utc_seconds(max(times))}" if times else "there is no backup"
 
 

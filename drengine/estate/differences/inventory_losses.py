@@ -19,7 +19,7 @@ from typing import Final
 from drengine.common.addresses import NamedHsm
 from drengine.common.text import format_names
 from drengine.common.times import DAY_MS, instant_ms
-from drengine.estate.backup_folders import folder_time_ms, recorded_container, recorded_folders
+from drengine.estate.backup_folders import complete_folders, folder_time_ms, recorded_container
 from drengine.estate.consumers.key_state import DISABLED, EXPIRED, NOT_VALID_YET
 from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, kind_of
@@ -251,7 +251,7 @@ def _find_lost_keys(
             recorded[name, number] = present.get((name, number), unknown_key)
     comparison = compare_keys(_named_by_id(recorded), _named_by_id(present))
     missing = set(comparison.missing)
-    folders = recorded_folders(previous)
+    folders = complete_folders(previous)
     container = recorded_container(previous)
 
     def new_entry(version: VersionId, state: str) -> LostEntry:
