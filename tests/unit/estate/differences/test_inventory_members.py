@@ -55,7 +55,7 @@ EXEMPT: dict[str, dict[str, str]] = {
     "It describes the inventory, or says what was read and so can be compared.": {
         "": "schema taken_at kept before_losses missed_losses external_keys_known key_roles_known"
         " roles_without_key_use retention_known subscriptions gaps gap_subjects principal_gaps"
-        " passing_gaps",
+        " passing_gaps gap_causes",
         "endpoints": "unread",
         "backup_container": "listed",
         "locations": "is_complete",
