@@ -206,7 +206,11 @@ async def _linked_consumers(ctx: StepContext) -> list[str]:
         return []
     users = await users_of(ctx, ctx.target, roles=False)
     # The search keeps the inventory's consumers that it can't read, whichever HSM they used then.
-    unread = [consumer for consumer in users.consumers if consumer.id.lower() in users.errors]
+    unread = [
+        consumer
+        for consumer in users.consumers
+        if not any(map(ctx.target.holds, (consumer.key_uri, *consumer.linked)))
+    ]
     linked = replace(users, consumers=tuple(row for row in users.consumers if row not in unread))
     reasons = [f"{user} has a key of it linked" for user in linked.names]
     return reasons + [f"{consumer.name} can't be read, and may use it" for consumer in unread]
