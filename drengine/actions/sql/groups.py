@@ -205,7 +205,9 @@ async def _search_users(ctx: StepContext, written_off: Sequence[str]) -> KeyUser
         return users
     if not error.transient or affects_everything(error) or GRAPH in users.errors:
         raise error
-    if written_off or ctx.values.get("lost_region"):
+    # While a primary's region is lost, its secondary's vault must still be repaired.
+    has_vault_users = ctx.values.get("is_vault") and users.instances
+    if written_off or ctx.values.get("lost_region") or has_vault_users:
         return users
     # Only an HSM that was declared lost has a stand-in.
     source, _ = await try_read(ctx.cloud.hsms.find(hsm))

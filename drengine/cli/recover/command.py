@@ -422,11 +422,11 @@ def _recover_hsm(operator: TerminalOperator, request: RecoverRequest, *, is_new:
             operator.show_end(session, has_failed=True)
         raise
     # A primary may have been lost since that recovery. Its way back comes before a saved result.
-    if session.runs and not (session.driven_runs or session.stopped):
+    if session.runs and operator.outages and not operator.outages.has_driven:
         from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
 
         code = offer_way_home(operator, request, may_ask=request.is_attended)
-        if code is not None and operator.outages and operator.outages.has_driven:
+        if code is not None and operator.outages.has_driven:
             return code
     return operator.show_end(session)
 
