@@ -37,7 +37,8 @@ def limit_groups(
         own = [member for member in group["members"] if member["id"].lower() in dependents]
         others = [member for member in group["members"] if member not in own]
         statuses = (database["status"] for member in others for database in member["databases"])
-        if own and group["failover_group"] and any(map(is_inaccessible, statuses)):
+        is_unread = any("unread" in member for member in others)  # its region may be lost
+        if own and group["failover_group"] and (is_unread or any(map(is_inaccessible, statuses))):
             (member,), name = own, group["failover_group"]["name"]
             yield {
                 "name": member["name"],
