@@ -121,7 +121,8 @@ async def _read_group(ctx: StepContext, view: FailoverGroup) -> PlannedGroup:
         )
     instance = await ctx.cloud.sql.get(view.secondary)
     if instance is None:
-        raise GuardError(f"its secondary {short_name(view.secondary)} wasn't found")
+        hint = "Check the group in Azure. Without a secondary, its databases need a geo-restore."
+        raise GuardError(f"its secondary {short_name(view.secondary)} wasn't found", hint=hint)
     key, databases = await gather(
         read_secondary_key(ctx.cloud, ctx.where, instance, ctx.run_class, ctx.now_ms),
         ctx.cloud.sql.databases(instance.id),

@@ -107,7 +107,7 @@ class FailOverIfStillLost(FailOver):
 
     async def why_run_ends(self, ctx: StepContext) -> str:
         """Return that a lost primary is back, unless Azure has accepted a request of this step."""
-        group = ctx.inputs.get("group")
+        group = ctx.values.get("group")
         return await _describe_return(ctx, group) if group and ctx.sends == ctx.refused else ""
 
 
