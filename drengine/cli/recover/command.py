@@ -422,7 +422,8 @@ def _recover_hsm(operator: TerminalOperator, request: RecoverRequest, *, is_new:
             operator.show_end(session, has_failed=True)
         raise
     # A primary may have been lost since that recovery. Its way back comes before a saved result.
-    if session.runs and operator.outages and not operator.outages.has_driven:
+    is_saved_result = bool(session.runs and operator.outages and not operator.outages.has_driven)
+    if is_saved_result and operator.outages:
         from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
 
         code = offer_way_home(operator, request, may_ask=request.is_attended)
