@@ -166,7 +166,8 @@ def _false_in_json(answer: Answer, state: LabState) -> Iterator[Fault]:
         elif row["kind"] == "silent-store":
             wrong = [] if row["store"] in state.silent_stores else [row["store"]]
         else:
-            wrong = [name for name in _names_in(row) if _has_key(state.find(name))]
+            names = (name for name in _names_in(row) if name not in state.idle_mentions)
+            wrong = [name for name in names if _has_key(state.find(name))]
         yield from (Fault(2, f"{answer.title} calls {name} {row['kind']}") for name in wrong)
 
 

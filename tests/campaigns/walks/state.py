@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from campaigns.estates import vault_truth
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.consumers import key_use
+from drengine.lab.consumers import key_use, services
 from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm import state as stores
@@ -47,6 +47,8 @@ class LabState:
 
     Attributes:
         hsms: the names of all HSMs, also of deleted ones.
+        idle_mentions: the resources that only name a key, which is gone or disabled. They may use
+            it, so an outage may list them, and need not.
     """
 
     consumers: tuple[ConsumerState, ...]
@@ -54,6 +56,7 @@ class LabState:
     silent_stores: frozenset[str] = frozenset()
     hsms: frozenset[str] = frozenset()
     lost_regions: frozenset[str] = frozenset()
+    idle_mentions: frozenset[str] = frozenset()
 
     def find(self, name: str) -> ConsumerState:
         """Return a consumer; a resource that uses no key counts as a healthy one."""
@@ -89,17 +92,22 @@ def read_state(tx: Tx) -> LabState:
     live_hsms = {document["resource"]["name"].lower() for _, document in tx.find(hsms.HSM)}
     all_hsms = live_hsms | {name for name, _ in tx.find(hsms.DELETED)}
 
-    def can_use(principal: str, uri: str) -> bool:
+    def is_usable(uri: str) -> bool:
         store, (_, _, name, version) = _store_of(uri), urlsplit(uri).path.lower().split("/")
+        exists, stored = store in live_hsms, store
         if store in vaults:
             exists, stored = not vault_truth.is_deleted(tx, store), stored_name(store)
-            may_use = vault_truth.may_use(tx, vaults[store], principal, name)
-        else:
-            exists, stored = store in live_hsms, store
-            may_use = roles.is_allowed(tx, store, principal, "/keys/unwrap/action", f"/keys/{name}")
         key = tx.get(keystore.KEY, keystore.document_key(stored, name)) or {"versions": []}
         enabled = {row["version"] for row in key["versions"] if row["attributes"]["enabled"]}
-        return exists and bool(principal) and may_use and version in enabled
+        return exists and version in enabled
+
+    def can_use(principal: str, uri: str) -> bool:
+        store, name = _store_of(uri), uri.lower().split("/")[-2]
+        if not (principal and is_usable(uri)):
+            return False
+        if store in vaults:
+            return vault_truth.may_use(tx, vaults[store], principal, name)
+        return roles.is_allowed(tx, store, principal, "/keys/unwrap/action", f"/keys/{name}")
 
     def consumer(
         doc: sql.Doc, principal: str, uris: list[str], part: str, statuses: Iterable[str] = ()
@@ -138,8 +146,14 @@ def read_state(tx: Tx) -> LabState:
     silent = {hsm for hsm in all_hsms if regions.serving_region(tx, stores.host_of(hsm)) is None}
     silent |= {name for name in vaults if _is_vault_silent(tx, name)}
     lost_regions = frozenset(region for region, _ in tx.find(regions.OUTAGE))
+    mentions = (doc for _, doc in tx.find(services.KIND) if "names" in doc)
     return LabState(
-        tuple(consumers), tuple(groups), frozenset(silent), frozenset(all_hsms), lost_regions
+        tuple(consumers),
+        tuple(groups),
+        frozenset(silent),
+        frozenset(all_hsms),
+        lost_regions,
+        frozenset(doc["name"] for doc in mentions if not is_usable(doc["names"])),
     )
 
 
