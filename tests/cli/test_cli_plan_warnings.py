@@ -23,7 +23,12 @@ steps:
 def test_a_step_without_items_is_named_only_in_the_full_plan():
     warning = "step 'databases' has no items; it starts no child run"
     cloud, part = CloudIdentity("AzureCloud", "t", "s", "p"), PlanPart("small", TEXT, "0", {})
-    summary = {"warnings": [warning], "objectives": {}}
+    summary = {
+        "warnings": [warning],
+        "objectives": {},
+        "critical_path": [],
+        "foreach": {"databases": {}},
+    }
     plan = Plan(RunClass.INCIDENT, "2026-12-01T09:58:00.000Z", "0", cloud, part, summary)
     planned = Planned(plan, load_planned(TEXT, (), catalogue()), {}, False, [])
     (caution,) = plan_cautions(planned, 0)

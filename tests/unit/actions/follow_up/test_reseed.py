@@ -239,7 +239,7 @@ def test_the_operator_reads_the_copies_by_their_short_names_and_that_the_group_i
         f"Once approved, the run permanently drops {name}/hr, {name}/orders, unless they come"
         " online first."
     )
-    assert [finding.facts.get("brief") for finding in (hr, orders, group)] == [brief, brief, None]
+    assert [finding.facts.get("short") for finding in (hr, orders, group)] == [brief, brief, None]
 
 
 def test_the_gate_lists_each_database_by_its_full_id():

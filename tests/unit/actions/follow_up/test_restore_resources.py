@@ -147,8 +147,8 @@ def test_only_the_plan_lists_every_missing_permission():
     (finding,) = put_back(ctx).findings
     work = REGISTRY.actions["people.work"].verify(replace(ctx, values={"work": [task]}))
     (left,) = asyncio.run(work).outputs[WORK_LEFT]
-    texts = (warning.message, warning.facts["brief"], finding.message, left)
-    assert [text.count("lacks the permission") for text in texts] == [4, 1, 1, 1]
+    texts = (warning.message, warning.facts["short"], finding.message, left)
+    assert [text.count("lacks the permission") for text in texts] == [4, 0, 1, 1]
 
 
 def test_the_manual_trequire_inputs_endpoints_has_the_complete_commands():

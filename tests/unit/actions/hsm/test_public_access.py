@@ -141,7 +141,7 @@ def test_the_first_screen_offers_a_firewall_rule_if_no_endpoint_is_planned(input
     )
     facts = {"network-before": {"needs_endpoint": True}, "planned-endpoints": {"missing": []}}
     (found,) = endpoints_prepared(facts, ctx)
-    sentence = caution_of(asdict(found)).sentence
+    sentence = caution_of(asdict(found)).summary
     assert ("--input operator_addresses=" in sentence) is is_offered
 
 

@@ -11,7 +11,7 @@ from drengine.cli.runs import foreground
 
 OTHER_LINES = (
     *("lost_listener_lines", "left_out_lines", "inventory_lines", "undone_lines"),
-    *("uncounted_lines", "failed_check_lines", "needed_lines"),
+    *("uncounted_lines", "failed_check_lines", "needed_lines", "show_remedies_after_stop"),
 )
 
 
