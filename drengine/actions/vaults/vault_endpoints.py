@@ -11,7 +11,7 @@ from drengine.azure.ports import Cloud
 from drengine.common.azure_ids import group_of
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
-from drengine.common.shell import command
+from drengine.common.shell import command, subscription_option
 from drengine.estate.access.reading import EndpointFault, Firewall
 from drengine.estate.access.vault_reading import VaultResource
 from drengine.estate.hsm.private_endpoints import Endpoint
@@ -50,6 +50,7 @@ async def _read_fault(
         # `az network private-endpoint-connection` sends an API version that Azure retires.
         connection = vault.connections[endpoint_id]
         approve = command("az keyvault private-endpoint-connection approve --id {}", connection)
+        approve += subscription_option(connection)  # az ignores the subscription in `--id`
         return EndpointFault(endpoint, status, commands=(approve,))
     with suppress(AzureError):  # the remedy then has no command
         endpoint = await read_endpoint(cloud, vault.name, endpoint_id)

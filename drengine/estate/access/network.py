@@ -226,7 +226,8 @@ def _firewall_cause(reading: AccessReading, hsm: KeyStore) -> AccessCause:
 def _endpoint_command(hsm: KeyStore) -> str:
     """Return the commands for a new endpoint. Nothing records the old one's subnet and zone."""
     kind = "vault" if isinstance(hsm, VaultResource) else "managedhsm"
-    place = (group_of(hsm.id), f"{hsm.name}-endpoint")
+    # An endpoint must be in the subscription and region of its network, not of the store.
+    place = (["SUBNET_GROUP", "--subscription", "SUBNET_SUBSCRIPTION"], f"{hsm.name}-endpoint")
     create = command(
         "az network private-endpoint create -g {} -n {} -l SUBNET_REGION --subnet SUBNET_ID"
         " --private-connection-resource-id {} --group-id {} --connection-name {}",

@@ -88,7 +88,7 @@ def _explain_absence(reading: AccessReading, vault: VaultRead) -> AccessCause | 
             "check that now, and undelete it: a SQL database auto-heals only within 30 minutes"
             " of becoming inaccessible"
         )
-        line = command("az keyvault recover -n {}", name)
+        line = command("az keyvault recover -n {} --subscription VAULT_SUBSCRIPTION", name)
     return AccessCause(CauseKind.VAULT_UNKNOWN, name, problem, remedy, line)
 
 

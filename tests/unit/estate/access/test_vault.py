@@ -222,7 +222,8 @@ def test_the_owners_of_an_unseen_vault_are_asked_to_undelete_it_if_a_database_is
     unseen = with_vault(with_unread_key(healthy_vault(), barrier), live=None, why_unknown="unseen")
     diagnosis = diagnose(with_reason(unseen, "AkvKeyDeleted", VAULT_KID))
     assert diagnosis.causes == ()
-    assert [cause.command for cause in diagnosis.possible_causes] == ["az keyvault recover -n kv"]
+    (cause,) = diagnosis.possible_causes
+    assert cause.command.startswith("az keyvault recover -n kv --subscription ")
 
 
 def test_a_deleted_resource_group_is_a_cause_for_people_and_the_undelete_begins_with_it():
@@ -258,6 +259,7 @@ def test_a_private_vault_gets_its_endpoint_first_and_is_opened_only_in_the_detai
     closed = {"network": {"bypass": "None"}, "public_access": "Disabled"}
     cause = only_cause(with_settings(healthy_vault(), **closed))
     assert cause.command.startswith("az network private-endpoint create")
+    assert cause.command.count("-g SUBNET_GROUP --subscription SUBNET_SUBSCRIPTION") == 2
     ((_, stopgap),) = cause.list_alternatives()
     assert body_of(stopgap) == {"networkAcls": {"bypass": "AzureServices"}}
     _, (_, last_resort) = cause.list_alternatives(in_full=True)

@@ -197,4 +197,5 @@ async def test_a_pending_endpoint_is_approved_by_key_vaults_own_command():
     connection = {"id": f"{VAULT}/c", "properties": {"privateEndpoint": {"id": "pe"}, **state}}
     vault = parse_vault_resource({"properties": {"privateEndpointConnections": [connection]}})
     (fault,) = await read_endpoint_faults(None, vault, was_deleted=False, is_suspect=False)
-    assert fault.commands == (f"az keyvault private-endpoint-connection approve --id {VAULT}/c",)
+    approve = f"az keyvault private-endpoint-connection approve --id {VAULT}/c"
+    assert fault.commands == (f"{approve} --subscription {VAULT.split('/')[2]}",)
