@@ -188,7 +188,8 @@ def test_an_empty_home_names_the_runs_of_the_lab(command, tmp_path, monkeypatch)
 
 
 def test_a_plan_and_a_blob_under_a_path_with_spaces_are_quoted(tmp_path):
-    plan, path = SimpleNamespace(summary={}, run_class=RunClass.DRILL), tmp_path / "a plan.json"
+    plan = SimpleNamespace(summary={}, run_class=RunClass.DRILL, root=SimpleNamespace(discovery={}))
+    path = tmp_path / "a plan.json"
     assert words_of(after_plan(plan, path, {})) == ["drengine", "run", str(path)]
     assert words_of(after_plan(plan, path, {}, "environment"))[3:] == ["--auth", "environment"]
     incident = SimpleNamespace(summary={}, run_class=RunClass.INCIDENT)

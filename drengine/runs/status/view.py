@@ -494,8 +494,10 @@ class RunView:
 
     @property
     def class_label(self) -> str:
-        """What people are shown as the run's class."""
-        return self.plan.class_label if self.plan else str(self.root.run_class)
+        """What people are shown as the run's class; empty until the plan or the run is read."""
+        if self.plan:
+            return self.plan.class_label
+        return str(self.root.run_class) if self.root_run in self.states else ""
 
     @property
     def lab(self) -> bool:
