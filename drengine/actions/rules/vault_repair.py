@@ -26,7 +26,7 @@ def vault_repair(facts: JsonObject, ctx: RuleContext) -> Findings:
         advice = "Check its name and the tenant. The role Reader on its subscription shows it."
         return (block(_RULE, f"the vault {name} is unknown: {state['why_unknown']}", advice),)
     if not state["has_work"]:
-        text = f"no consumer is known to lack a key of {name}"
+        text = f"no consumer is known to lack access to a key of {name}"
         return (block(_RULE, text, "The run has nothing to repair."),)
     warnings = tuple(
         warn(_RULE, text, advice, access_cause=cause) for cause, text, advice in state["for_people"]

@@ -177,7 +177,7 @@ async def _summarize(ctx: StepContext, whole: AccessReading) -> dict[str, Any]:
     state: VaultOutlook = {
         "why_unknown": vault_in(reading).why_unknown,
         "is_silent": any(cause.kind is CauseKind.VAULT_SILENT for cause in causes),
-        "has_work": bool(causes or diagnosis.affected),
+        "has_work": diagnosis.has_work,
         "for_people": [
             [cause.id, cause.text, f"{cause.team}: {cause.remedy}"]
             for cause in diagnosis.causes

@@ -37,7 +37,7 @@ def to_change(reading: AccessReading, cause: AccessCause) -> VaultChange | None:
 
 def plan_repairs(reading: AccessReading, diagnosis: Diagnosis) -> VaultRepairs:
     """Return the fact `vault-repairs` of a first reading."""
-    down = [row.resource.name for row in reading.consumers if row.is_down and row.can_be_granted]
+    down = [row.resource.name for row in reading.consumers if row.inaccessible]
     empty: VaultRepairs = {"vault": reading.host, "causes": [], "changes": [], "consumers": down}
     repairs = add_repairs(empty, reading, [*diagnosis.causes, *diagnosis.possible_causes])
     return {**repairs, "changes": [*repairs["changes"], *_list_roles_after_undelete(reading)]}

@@ -86,7 +86,7 @@ def _task_to_confirm(ctx: StepContext, chain: AccessChain) -> ManualTask:
     if use and is_intact:
         owner, text = (
             f"owner of {consumer.name}",
-            f"{consumer.name} is still inaccessible: {use.comes_back}",
+            f"{consumer.name} has its key, but is still inaccessible; {use.comes_back}",
         )
         line = command("az resource show --ids {}", consumer.id)
     task = ManualTask(task_id("confirm-key", ctx.root, consumer.id), owner, text, line)
@@ -145,6 +145,9 @@ def _list_vault_tasks(
             key = key_name(change["change"])
             text = f"rotate {key} in {name}: its new expiration date is about three months away"
             yield ManualTask(task_id("rotate-key", change["change"]), VAULT_ADMINISTRATOR, text)
+    repairs = stored_repairs(ctx)
+    if repairs is None or not repairs["causes"]:
+        return  # a revalidation alone changes nothing that code deploys
     restored = " and ".join(describe_changes(sent, reading))
     text = (
         f"if Terraform or Bicep deploys {name} or its consumers, correct that code before the"

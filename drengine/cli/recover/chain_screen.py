@@ -141,13 +141,6 @@ def _describe_cause(cause: AccessCause, state: LinkState, change: ResourceChange
     return ". ".join([*sentences, f"{who} {cause.remedy}."])
 
 
-def _describe_healing(chain: AccessChain) -> tuple[str, str]:
-    use = chain.access.key_use
-    if use is None or use.has_databases:
-        return "Databases", "every link works, so only a revalidation is needed"
-    return "State", f"every link works, but it is still inaccessible; {use.comes_back}"
-
-
 def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterator[LabelRow]:
     """Yield why links are unread, and what else is known of inaccessible databases."""
     names: dict[tuple[str, str], list[str]] = {}
@@ -158,8 +151,10 @@ def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterat
             if result.state is LinkState.UNREAD
         ]
         remarks += [("? SQL", f"SQL reports the reason {text}") for text in chain.unknown_reasons]
+        if chain.healing_advice:
+            remarks.append(("State", f"it is still inaccessible; {chain.healing_advice}"))
         if chain.lacks_key and not (chain.is_broken or remarks):
-            remarks.append(_describe_healing(chain))
+            remarks.append(("Databases", "every link works, so only a revalidation is needed"))
         if any(map(has_replication_fault, chain.access.unrelated)):
             remarks.append(("Databases", "some are inaccessible because of their replication"))
         if list_lacking_key(chain.access.unrelated):

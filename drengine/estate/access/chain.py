@@ -321,6 +321,15 @@ class AccessChain:
         return self.is_broken or self.access.is_down
 
     @property
+    def healing_advice(self) -> str:
+        """How it comes back, if it is down without a cause and no run can help; else empty."""
+        use = self.access.key_use
+        has_cause = self.is_broken or any(result.causes for result in self.links.values())
+        if use is None or use.has_databases or has_cause or not self.access.is_down:
+            return ""
+        return use.comes_back
+
+    @property
     def unknown_reasons(self) -> list[str]:
         """Each of `unknown_codes`, with SQL's description of one database that has it."""
         by_code = {database.reason_code: database for database in self.access.inaccessible}
@@ -366,6 +375,12 @@ class Diagnosis:
     def affected(self) -> list[AccessChain]:
         """The chains of the consumers that lack their key."""
         return [chain for chain in self.chains if chain.lacks_key]
+
+    @property
+    def has_work(self) -> bool:
+        """Whether there is a cause to remove, or a database to revalidate."""
+        to_revalidate = [chain for chain in self.affected if not chain.healing_advice]
+        return bool(self.causes or self.possible_causes or to_revalidate)
 
     def to_json(self) -> dict[str, Any]:
         """Return the diagnosis for `-o json`."""

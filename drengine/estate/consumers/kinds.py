@@ -304,7 +304,7 @@ KINDS: Final[dict[str, Kind]] = {
             _FLEXIBLE_SERVER,
             api_version="2024-08-01",
             state="state",
-            comes_back="check its key, its role and the firewall, and allow an hour for it to heal",
+            comes_back="allow an hour: while its key, role and network work, it heals by itself",
         ),
         route=Route.EITHER,
     ),

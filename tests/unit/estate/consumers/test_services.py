@@ -12,7 +12,7 @@ from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
 from drengine.azure.consumers import parse_encryption_scope, parse_graph_row
 from drengine.azure.tenant_vaults import parse_vault_resource
 from drengine.common.addresses import NamedHsm
-from drengine.estate.access.chain import CauseKind, GrantRole, Link, LinkState
+from drengine.estate.access.chain import CauseKind, Diagnosis, GrantRole, Link, LinkState
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import ConsumerAccess, RecordedAccess
 from drengine.estate.consumers.key_state import Cause, KeyState
@@ -106,6 +106,8 @@ def test_only_the_identity_that_uses_the_key_gets_a_policy(
     (chain,) = diagnose(in_vault(consumer, {"own": {"keys": list(permissions)}})).chains
     assert {link.state for link in chain.links.values()} == {LinkState.OK}
     assert chain.lacks_key == is_down
+    # Only SQL is revalidated, so no run is offered for another service that is still down.
+    assert Diagnosis((chain,)).has_work == kind.startswith("Microsoft.Sql")
 
 
 @pytest.mark.parametrize(
