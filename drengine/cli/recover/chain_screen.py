@@ -54,6 +54,8 @@ def describe_outage(azure: Diagnosed, hsm: str) -> str:
     verb = "can't" if chains else "may be unable to"
     if not names:
         return ""
+    if chains and all(chain.healing_advice for chain in chains):
+        return f"Azure still reports {abbreviate(names, _NAMES_WIDTH)} as inaccessible"
     pronoun = "its" if len(names) == 1 else "their"
     headline = f"{abbreviate(names, _NAMES_WIDTH)} {verb} use {pronoun} key in {hsm}"
     if down := sum(len(chain.access.inaccessible) for chain in chains):
