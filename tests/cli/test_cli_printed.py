@@ -192,7 +192,7 @@ def test_a_plan_and_a_blob_under_a_path_with_spaces_are_quoted(tmp_path):
     path = tmp_path / "a plan.json"
     assert words_of(after_plan(plan, path, {})) == ["drengine", "run", str(path)]
     assert words_of(after_plan(plan, path, {}, "environment"))[3:] == ["--auth", "environment"]
-    incident = SimpleNamespace(summary={}, run_class=RunClass.INCIDENT)
+    incident = SimpleNamespace(summary={}, run_class=RunClass.INCIDENT, root=plan.root)
     said = ["--copy-to", "FOLDER", "--approvers", "TRUST"]
     assert words_of(after_plan(incident, path, {}))[3:] == said
     names = ("blob_size", "blob_sha256", "kept", "exchange_subject", "transcript", "head")

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from drengine.common.json_values import mapping, objects, text
+from drengine.common.json_values import mapping, objects, text, texts
 from drengine.engine.state.notes import NoteFacts, done_text
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.recovery.purpose import FAILS_OVER_GROUP, PROVES_PRIMARY
@@ -130,7 +130,8 @@ def left_out(facts: EvidenceFacts) -> tuple[str, ...]:
 def forced_failovers(facts: EvidenceFacts) -> list[str]:
     """Name the groups that were to fail over without their old primary, and so lose data.
 
-    A group that was left out for a missing key isn't failed over, and so isn't named.
+    A group that was left out for a missing key isn't failed over, and so isn't named. Neither is
+    one whose lost primary returned before the failover, and was proved as the primary.
     """
     not_failed_over = {
         run.item
@@ -139,6 +140,9 @@ def forced_failovers(facts: EvidenceFacts) -> list[str]:
         if step.action == FAILS_OVER_GROUP and step.status == "skipped" and not step.attempts
     }
     failovers = objects(gate_facts_of(facts).get("failovers"))
+    if replaces_primary(facts):
+        proved = {database.instance for database in facts.databases}
+        failovers = [move for move in failovers if proved.isdisjoint(texts(move.get("from")))]
     forced = [text(failover["group"]) for failover in failovers if failover.get("data_loss")]
     return [group for group in forced if group not in not_failed_over]
 

@@ -19,6 +19,7 @@ from drengine.evidence.facts.changes import list_changed_resources
 from drengine.evidence.facts.types import DatabaseFacts, RequestFacts, ResourceFacts
 from drengine.evidence.report.outcome import list_replaced_instances
 from drengine.evidence.report.render import render_record
+from drengine.evidence.report.results import forced_failovers
 from drengine.evidence.report.summary import describe_recovery
 from drengine.recover.incident.record import RecordPlace, read_record
 from drengine.runbook.types.runbook import RunClass
@@ -108,6 +109,23 @@ def test_a_lost_primary_is_replaced_only_by_online_databases(
     )
     assert list_replaced_instances(facts) == replaced
     assert "HSM" not in describe_recovery(facts)
+
+
+@pytest.mark.parametrize(("primary", "losing"), [("mi-ne", ["fog"]), ("mi-we", [])])
+def test_a_primary_that_returned_in_time_has_lost_no_writes(
+    incident_home, record_of, primary, losing
+):
+    (facts,) = record_of(begin_failover(incident_home)).runs
+    (run,) = facts.runs
+    steps = (replace(run.steps[0], action="sqlmi.prove_primary"),)
+    approved = {"failovers": [{"group": "fog", "from": ["mi-we"], "data_loss": True}]}
+    facts = replace(
+        facts,
+        runs=(replace(run, steps=steps),),
+        gates=(SimpleNamespace(facts=approved),),
+        databases=(DatabaseFacts(primary, "sales", "Online", "Online", "", "", None),),
+    )
+    assert forced_failovers(facts) == losing
 
 
 @pytest.mark.parametrize(("fail_back", "count"), [(True, 2), (False, 1)])
