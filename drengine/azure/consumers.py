@@ -175,7 +175,10 @@ class ArmConsumers:
             return None
         if use.slots:
             keyless = replace(consumer, key_uri="", identity=None)
-            return _with_slot(keyless, doc, urlsplit(consumer.key_uri).hostname or "")
+            current = _with_slot(keyless, doc, urlsplit(consumer.key_uri).hostname or "")
+            # Resource Graph may show a federation that this API version omits.
+            is_federated = consumer.identity is not None and consumer.identity.is_federated
+            return replace(current, identity=consumer.identity) if is_federated else current
         if consumer.type != SQL_SERVER:
             return parse_consumer(doc)
         protector = await self.protector(consumer.id)
@@ -669,13 +672,15 @@ def parse_encryption_scope(account: Mapping[str, Any], doc: Mapping[str, Any]) -
     """Convert an encryption scope of a storage account to a consumer."""
     parent = parse_consumer(account)
     properties = doc.get("properties") or {}
+    state = normalize_word(properties.get("state"))
     return replace(
         parent,
         id=f"{parent.id}/encryptionScopes/{doc['name']}",
         type=SCOPE,
         name=f"{parent.name}/{doc['name']}",
         key_uri=str((properties.get("keyVaultProperties") or {}).get("keyUri") or ""),
-        state=normalize_word(properties.get("state")),
+        # A scope can't be deleted, so an unused one is disabled. Other services mean an outage.
+        state="Stopped" if state == "Disabled" else state,
     )
 
 

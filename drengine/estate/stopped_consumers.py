@@ -8,7 +8,7 @@ from drengine.common.azure_ids import part_of_id
 from drengine.common.shell import command
 
 STARTING: Final = "starting"
-_STOPPED_STATES: Final = ("stopping", "stopped", "disabled", STARTING)
+_STOPPED_STATES: Final = ("stopping", "stopped", STARTING)
 _HSM_HOST: Final = ".managedhsm."
 
 REFUSED_AS_STOPPED: Final = "ManagedInstanceStoppingOrStopped"
@@ -19,8 +19,7 @@ def is_stopped(state: str) -> bool:
     """Return whether a resource with this state in Azure isn't running.
 
     An instance that is starting counts, too: for about 20 minutes it serves no database, and Azure
-    refuses the same requests as for a stopped one. An encryption scope can't be deleted, so one
-    that is no longer used is disabled.
+    refuses the same requests as for a stopped one.
     """
     return state.lower() in _STOPPED_STATES
 

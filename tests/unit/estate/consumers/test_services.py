@@ -17,6 +17,7 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import ConsumerAccess, RecordedAccess
 from drengine.estate.consumers.key_state import Cause, KeyState
 from drengine.estate.consumers.kinds import KINDS, STORAGE_ACCOUNT
+from drengine.estate.stopped_consumers import is_stopped
 
 HOST = "kv.vault.azure.net"
 OTHER = IDENTITY.replace("for-tde", "a-second-one")
@@ -201,3 +202,9 @@ async def test_a_pending_endpoint_is_approved_by_key_vaults_own_command():
     (fault,) = await read_endpoint_faults(None, vault, was_deleted=False, is_suspect=False)
     approve = f"az keyvault private-endpoint-connection approve --id {VAULT}/c"
     assert fault.commands == (f"{approve} --subscription {VAULT.split('/')[2]}",)
+
+
+def test_a_namespace_that_azure_has_disabled_for_its_lost_key_is_not_stopped():
+    encryption = {"keyVaultProperties": [NAMESPACE_KEY]}
+    namespace = find(EVENT_HUBS, {"encryption": encryption, "status": "Disabled"})
+    assert not is_stopped(namespace.state)
