@@ -72,7 +72,7 @@ class ScanJob:
             and (self.display["page"] or self.fails_on_outage),
         }
         for message in filter(mistakes.get, mistakes):
-            raise UsageError(message, hint="drengine explain scan   # has examples")
+            raise UsageError(message, hint="drengine explain scan-and-alarm   # has examples")
 
     def _run_alarm(self, home: Home, addresses: Sequence[Address]) -> int:
         is_brief = bool(addresses) and not (self.display["details"] or self.display["page"])
