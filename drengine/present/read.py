@@ -46,7 +46,7 @@ from drengine.estate.consumers.auto_heal import earliest_start_ms
 from drengine.estate.consumers.database_listing import find_refusal
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_users import KeyUsers, gap_text
-from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER, kind_of
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SCOPE, SQL_SERVER, kind_of
 from drengine.estate.consumers.outage import date_losses, first_loss, newest_outage
 from drengine.estate.differences.serving import Replication, judge_replication
 from drengine.estate.hsm.settings import DiagnosticSetting
@@ -83,6 +83,8 @@ class ScanScope:
         validates: whether the managed instances are asked to try their key.
         only_outages: skip what only warnings need: locks, audit logs, regions and linked keys.
         known: the consumers of an earlier reading. Those that no list shows are read directly.
+        lists_scopes: false to read only the `known` encryption scopes. Storage allows 100 lists in
+            five minutes, for everyone in a subscription and region.
     """
 
     subscriptions: tuple[str, ...] = ()
@@ -91,6 +93,7 @@ class ScanScope:
     validates: bool = False
     only_outages: bool = False
     known: tuple[Consumer, ...] = ()
+    lists_scopes: bool = True
 
     @property
     def label(self) -> str:
@@ -120,7 +123,10 @@ class TenantReader:
         # HSMs and vaults share a domain, so one search finds the consumers of both.
         label, _, domain = self.where.hsm_suffix.partition(".")[2].partition(".")
         where = replace(self.where, hsm_suffix=domain)
-        search = await find_users(self.cloud, where, label, only_in=subscriptions)
+        search = await find_users(
+            self.cloud, where, label, only_in=subscriptions, lists_scopes=self.scope.lists_scopes
+        )
+        search = await self._with_known_scopes(search)
         self.errors |= {
             path: error for path, error in search.errors.items() if self.scope.covers(path)
         }
@@ -165,6 +171,17 @@ class TenantReader:
             tenant = replace(tenant, pairs=tuple(compared), paired_regions=paired_regions)
         former = await _find_former_consumers(self.cloud, tenant, self.scope.known)
         return replace(tenant, former=former)
+
+    async def _with_known_scopes(self, search: KeyUsers) -> KeyUsers:
+        """Add the known encryption scopes that the search hasn't listed."""
+        listed = {consumer.id.lower() for consumer in search.consumers}
+        known = (row for row in self.scope.known if row.type == SCOPE)
+
+        async def read(scope: Consumer) -> Consumer | None:
+            return await self._try(scope.id, self.cloud.consumers.read(scope), None)
+
+        scopes = await each(read, [row for row in known if row.id.lower() not in listed])
+        return replace(search, consumers=(*search.consumers, *filter(None, scopes)))
 
     def _list_users(self, search: KeyUsers) -> list[KeyUser]:
         users = []

@@ -71,6 +71,7 @@ async def find_users(
     only_likely: bool = False,
     skipped: Collection[str] = (),
     only_in: Collection[str] = (),
+    lists_scopes: bool = True,
 ) -> KeyUsers:
     """Search for the consumers of an HSM's keys: managed instances and other resources.
 
@@ -88,6 +89,7 @@ async def find_users(
             Their identities are taken from the inventory. A guard must not skip any.
         only_in: the lower-case ids of the only subscriptions to list. Resource Graph may still add
             consumers from others.
+        lists_scopes: false to leave out the encryption scopes of storage accounts.
     """
     hsm = NamedHsm(hsm_name, where.hsm_suffix)
     inventory = inventory or {}
@@ -96,10 +98,11 @@ async def find_users(
     # List the resources of each subscription.
     subscriptions = set(only_in) or {where.subscription.lower(), *_subscriptions_in(inventory)}
     is_complete = not (quick and inventory)
+    lists_scopes &= is_complete
     if is_complete and not only_in:
         subscriptions |= await search.readable_subscriptions()
     resource_search, instance_lists = await gather(
-        cloud.consumers.using(hsm.host, tuple(sorted(subscriptions)), is_complete),
+        cloud.consumers.using(hsm.host, tuple(sorted(subscriptions)), lists_scopes),
         read_subscriptions(sorted(subscriptions), cloud.sql.instances),
     )
     search.errors |= resource_search.errors
@@ -135,7 +138,7 @@ async def find_users(
     with_keys, stopped, consumers = await gather(
         each(search.keys_of, running),
         search.stopped_consumers(not_running, known_instances),
-        search.complete_consumers(resource_search, recorded_consumers, has_scopes=is_complete),
+        search.complete_consumers(resource_search, recorded_consumers, has_scopes=lists_scopes),
     )
 
     failed_scopes = {path.rpartition("/providers/")[0] for path in search.errors}

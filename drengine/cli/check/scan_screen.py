@@ -197,17 +197,17 @@ def render_everything(result: ScanResult, layout: Layout, *, with_requests: bool
         ]
         uses = f"{row.chain.consumer.name} uses {row.chain.access.key_in_use}{databases}"
         lines += layout.text(*[""] * (row is result.dependencies[0]), uses, *unread)
+    if with_requests:  # above the findings, which must stay on the screen
+        requests = [
+            [kind.kind, kind.api_version, f"{kind.outcome} {kind.code}".strip(), str(kind.count)]
+            for kind in result.requests
+        ]
+        lines += ["", *layout.table(requests, ["Request", "API version", "Outcome", "Sent"])]
     for finding in (row for rule in group_by_rule(result.findings) for row in rule.findings):
         lines += ["", *layout.text(f"{_MARKS[finding.level]} {finding.message}.")]
         lines += _render_remedy(finding, layout, in_full=with_requests)
         lines += layout.text(f"  To accept it: --ignore {finding.id}")
     lines += ["", *layout.text(*(f"Ignored: {row.id} ({row.message})" for row in result.ignored))]
-    if with_requests:
-        requests = [
-            [kind.kind, kind.api_version, f"{kind.outcome} {kind.code}".strip(), str(kind.count)]
-            for kind in result.requests
-        ]
-        lines += [*layout.table(requests, ["Request", "API version", "Outcome", "Sent"]), ""]
     following = [f"Next: {line}" for line in result.next_commands]
     lines += layout.text(*result.notes, describe_coverage(result))
     if result.tally:

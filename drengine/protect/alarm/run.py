@@ -15,6 +15,7 @@ from drengine.common.canonical_json import as_record, digest
 from drengine.common.errors import AzureError, DrError, Locked, UsageError
 from drengine.common.files import write_whole
 from drengine.common.text import format_names
+from drengine.common.times import HOUR_MS
 from drengine.host.home import Home
 from drengine.host.notifications.addresses import address_name, with_secrets
 from drengine.host.notifications.attempt import send_now
@@ -118,20 +119,24 @@ class _Job:
     ) -> tuple[AlarmUpdate, ScanResult | DrError]:
         """Scan once. A message is stored before it is sent, so that a kill loses none."""
         update = AlarmUpdate(before, uuid4().hex, confirmed)
-        outcome = self._scan(before)
+        now_ms = self._home.clock().now_ms()
+        lists_scopes = not 0 <= now_ms - before.scopes_ms < HOUR_MS
+        outcome = self._scan(before, lists_scopes=lists_scopes)
         if isinstance(outcome, DrError):
             update.apply_failure(outcome.message)
         else:
             update.apply_result(outcome, self._ignored)
+            if lists_scopes and outcome.tenant.users:
+                update.state = replace(update.state, scopes_ms=now_ms)
         self._save(update.state)
         if update.state.unsent:
             update.state = replace(update.state, unsent=self._send(update.state.unsent))
             self._save(update.state)
         return update, outcome
 
-    def _scan(self, before: AlarmState) -> ScanResult | DrError:
+    def _scan(self, before: AlarmState, *, lists_scopes: bool) -> ScanResult | DrError:
         known = tuple(row.to_consumer() for row in before.known.values())
-        scope = replace(self._scope, known=known)
+        scope = replace(self._scope, known=known, lists_scopes=lists_scopes)
         seconds = _ALARM_SECONDS if scope.only_outages else _FULL_SECONDS
         try:
             return scan_tenant(

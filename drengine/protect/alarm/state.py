@@ -53,6 +53,7 @@ class AlarmState:
         accepted: the consumers whose reported outage `--ignore` has accepted.
         unknown: the consumers that were reported as unreadable; an empty id stands for all.
         spent: the ids of `--ignore` that were seen to match nothing, and so accept no later outage.
+        scopes_ms: when the encryption scopes of all storage accounts were last listed.
     """
 
     known: dict[str, KnownConsumer] = field(default_factory=dict)
@@ -61,3 +62,4 @@ class AlarmState:
     unknown: tuple[str, ...] = ()
     spent: tuple[str, ...] = ()
     unsent: tuple[AlarmMessage, ...] = ()
+    scopes_ms: int = 0

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from drengine.common.shell import next_command
 from drengine.common.text import format_count
+from drengine.common.times import utc_seconds
 from drengine.estate.access.chain import AccessChain, Link, LinkState
 from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.access.reading import key_name
@@ -30,7 +31,7 @@ from drengine.protect.scan.findings import (
 from drengine.protect.scan.group_findings import list_group_findings
 from drengine.protect.scan.unchecked import is_limit, list_unchecked
 
-_HURRY: Final = "Don't restart or fail over what is broken. Auto-heal ends after 30 minutes."
+_HURRY: Final = "Don't restart or fail over what is broken."
 _WHY: Final = {
     OutageKind.NO_KEY: "repairs it after an approval",
     OutageKind.NO_PRIMARY: "offers the failover",
@@ -64,6 +65,11 @@ class Dependency:
     def is_outage(self) -> bool:
         """Whether the consumer lacks its key, and nobody has accepted that."""
         return self.chain.lacks_key and not self.is_accepted
+
+    @property
+    def has_cause(self) -> bool:
+        """Whether something was found that breaks one of its links, or may."""
+        return any(link.causes for link in self.chain.links.values())
 
     @property
     def key(self) -> str:
@@ -126,7 +132,7 @@ class ScanResult:
         broken, warnings, unchecked = (len(self.of_level(level)) for level in Level)
         counts = {
             f"{broken} broken": broken,
-            format_count(warnings, "warning"): warnings,
+            format_count(warnings, "risk"): warnings,
             f"{unchecked} not checked": unchecked,
             f"{len(self.ignored)} ignored": len(self.ignored),
         }
@@ -239,7 +245,7 @@ def judge_tenant(
         for store in tenant.stores
         for chain in store.diagnosis.chains
     ]
-    dependencies.sort(key=lambda row: not row.chain.lacks_key)
+    dependencies.sort(key=lambda row: (not row.chain.lacks_key, not row.has_cause))
     notes = _list_notes(tenant, dependencies)
     notes += [f"--ignore {name} matches nothing." for name in unused]
     notes += [f"--ignore {name} was for an earlier outage, which has ended." for name in renewed]
@@ -273,18 +279,20 @@ def _list_notes(tenant: TenantReading, dependencies: Sequence[Dependency]) -> li
     }
     others = (user.consumer for user in tenant.users if user.consumer.type != MANAGED_INSTANCE)
     stopped = [consumer.name for consumer in others if is_stopped(consumer.state)]
-    unlogged = [store.name for store in tenant.stores if store.has_audit_log is False]
+    unlogged = abbreviate([row.name for row in tenant.stores if row.has_audit_log is False], 60)
     down = [row.chain for row in dependencies if row.chain.access.inaccessible]
     databases = format_count(sum(len(chain.access.inaccessible) for chain in down), "database")
     owners = abbreviate([chain.consumer.name for chain in down])
+    deadlines = [outage.deadline_ms for outage in list_outages(tenant) if outage.deadline_ms]
+    ends = "Auto-heal ends after 30 minutes."
+    if deadlines:  # the most urgent outage is the first
+        ends = f"The earliest auto-heal deadline is {utc_seconds(deadlines[0])}."
     notes = {
         f"Inaccessible now: {databases} of {owners}.": bool(down),
-        _HURRY: any(row.databases and row.is_outage for row in dependencies),
+        f"{_HURRY} {ends}": any(row.databases and row.is_outage for row in dependencies),
         "The managed instances' network paths weren't tested; add --validate.": True in untested,
         "Azure doesn't show every link of some kinds of resource.": False in untested,
-        f"No audit log would show who disabled or deleted a key in {abbreviate(unlogged)}.": bool(
-            unlogged
-        ),
+        f"No audit log would show who disabled or deleted a key in {unlogged}.": bool(unlogged),
         f"Stopped, and so not in the table: {abbreviate(stopped)}.": bool(stopped),
     }
     return [note for note, applies in notes.items() if applies]

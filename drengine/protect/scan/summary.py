@@ -29,7 +29,7 @@ _MINOR: Final = {
     "many-databases": "More databases depend on one vault than Microsoft advises",
     "no-lock": "No lock protects against deletion",
 }
-"""The warnings with their titles, the worst first. One about a linked key ranks between the two."""
+"""The warnings with their titles, the worst first. A link that may be broken comes before all."""
 
 _WHY_NOT_COVERED: Final = {
     InstanceState.STOPPED: "stopped",
@@ -52,12 +52,12 @@ class RuleRow:
     @property
     def is_serious(self) -> bool:
         """Whether they are warnings of a loss of keys or data."""
-        return self.level is Level.WARNING and self.findings[0].rule in _SERIOUS
+        return self.level is Level.WARNING and self.findings[0].rule not in _MINOR
 
     @property
     def rank(self) -> tuple[int, int]:
         """Its place, the worst first."""
-        rule, order = self.findings[0].rule, [*_SERIOUS, "", *_MINOR]
+        rule, order = self.findings[0].rule, ["", *_SERIOUS, *_MINOR]
         return list(Level).index(self.level), order.index(rule if rule in order else "")
 
     @property

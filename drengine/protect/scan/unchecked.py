@@ -78,9 +78,13 @@ def _unread_in_store(store: StoreReading, principal: str) -> Iterator[ScanFindin
     chains = [(chain, tuple(Link)) for chain in store.diagnosis.chains]
     if reading.vault:
         chains += [(chain, (Link.ROLE,)) for chain in diagnose(store.linked).chains]
+    possible = {cause.id for cause in store.diagnosis.possible_causes}
     for chain, links in chains:
         for link in links:
-            is_unread = chain.links[link].state is LinkState.UNREAD
+            outcome = chain.links[link]
+            is_unread = outcome.state is LinkState.UNREAD
+            if any(cause.id in possible for cause in outcome.causes):
+                continue  # that is a warning, with its remedy
             if is_unread and not (reported.get(link) or chain.is_broken or is_limit(chain, link)):
                 yield _unread_link(store, chain, link)
 
@@ -103,8 +107,6 @@ def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFin
         advice = "A key validation decides that. It needs SQL Managed Instance Contributor."
         option = "--vault" if store.in_use.vault else "--hsm"
         line = command("drengine scan --validate {} {}", option, store.name)
-    elif causes := chain.links[link].causes:
-        advice, line = f"To be safe, {causes[0].remedy}.", causes[0].command
     elif link is Link.ROLE and not (chain.access.unread or _has_unread_roles(store.in_use)):
         advice = "Check in Entra ID whether a group with access has its identity as a member."
     subject = f"the {kind_of(consumer.type).singular} {consumer.name}"

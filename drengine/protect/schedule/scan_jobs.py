@@ -97,6 +97,7 @@ def write_scan_jobs(
                 ["scan", *options, "--notify", notify, *beat, "--fail-on", "outage"]
             ),
             "minutes": 2,
+            "every": "every two minutes",
             "seconds": 420,  # two scans, with their messages
         },
     }

@@ -239,6 +239,7 @@ def _estate_values(
             "title": "Probe the keys in use",
             "arguments": shlex.join(["check", "--probe", *options]),
             "minutes": 1,
+            "every": "every minute",
             "seconds": 90,
         },
         "alerts": f"drengine-alerts-{label}.bicep",

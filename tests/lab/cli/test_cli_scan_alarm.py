@@ -108,6 +108,18 @@ def test_one_503_sends_nothing_and_a_job_that_loses_its_role_says_so(site):
     assert site.run(*ALARM) == (12, ["probe.unknown"], 0)
 
 
+def test_encryption_scopes_are_listed_only_once_an_hour(site):
+    def count_lists():
+        before = site.lab.last_seq()
+        assert site.run(*ALARM) == (0, [], 1), site.done.stderr
+        paths = (row["path"] for row in commands.log(site.lab.home, before))
+        return sum(path.endswith("/encryptionScopes") for path in paths)
+
+    assert (count_lists(), count_lists()) == (1, 0)
+    commands.set_clock(site.lab.home, advance_seconds=3600)
+    assert count_lists() == 1
+
+
 def test_the_written_jobs_run_and_change_nothing(site):
     assert site.run(*ALARM[:4], "--test-notify") == (0, ["check.test"], 1)
     before = site.lab.last_seq()

@@ -15,7 +15,7 @@ from drengine.common.errors import AzureError
 from drengine.estate.access.reading import Barrier
 from drengine.estate.azure_resources import Database, FailoverGroup, Instance
 from drengine.estate.consumers.key_users import list_path
-from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, SWITCHED
+from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, STORAGE_ACCOUNT, SWITCHED
 from drengine.protect.scan.result import judge_tenant
 from drengine.protect.scan.summary import describe_coverage, group_by_rule, state_verdict
 
@@ -107,6 +107,15 @@ def test_every_managed_instance_is_accounted_for():
     states = [row["state"] for row in result.to_json()["instances"]]
     assert states == ["covered", "stopped", "service-managed", "unread"]
     assert all(name in describe_coverage(result) for name in ("1 of 4", "dev", "own", "far"))
+
+
+def test_a_link_that_may_be_broken_is_the_first_serious_risk_and_is_said_once():
+    expired = with_version(with_resource(SAFE, type=STORAGE_ACCOUNT), exp=1)
+    unprotected = with_settings(renamed(SAFE, "a", "crm"), purge_protection=False)
+    result = judge_tenant(tenant_of(unprotected, expired))
+    rows = [(row.findings[0].rule, row.is_serious) for row in group_by_rule(result.findings)]
+    assert rows == [("key-dates", True), ("no-purge-protection", True)]
+    assert result.dependencies[0].store.name == "kv"
 
 
 def test_each_rule_has_one_row_and_one_card_with_the_worst_first():
