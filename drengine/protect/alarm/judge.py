@@ -51,16 +51,16 @@ class AlarmUpdate:
         """Record a scan, and queue a message for each change."""
         tenant, earlier = result.tenant, self.state
         known, unproved = _update_known(earlier.known, result)
-        outages = {messages.name_subject(outage): outage for outage in list_outages(tenant)}
-        down = {row.lower() for outage in outages.values() for row in outage.resource_ids}
+        down = {row.lower() for outage in list_outages(tenant) for row in outage.resource_ids}
         in_trouble = {*earlier.accepted}.union(*earlier.reported.values())
 
         # Only what was reported can be accepted, or a lost state file would swallow an alarm.
         unaccepted = {row.lower() for outage in result.outages for row in outage.resource_ids}
         accepted = in_trouble & (down - unaccepted)
         accepted |= {*earlier.accepted} & (unproved - down)
+        outages = {messages.name_subject(row): row for row in list_outages(tenant, accepted)}
         for subject in dict.fromkeys([*outages, *earlier.reported]):
-            self._update_alarm(tenant, subject, outages.get(subject), unproved, accepted)
+            self._update_alarm(result, subject, outages.get(subject), unproved, accepted)
 
         spent = {*earlier.spent}
         if not in_trouble & unproved:
@@ -79,13 +79,13 @@ class AlarmUpdate:
 
     def _update_alarm(
         self,
-        tenant: TenantReading,
+        result: ScanResult,
         subject: str,
         outage: TenantOutage | None,
         unproved: Collection[str],
         accepted: Collection[str],
     ) -> None:
-        earlier = self.state.reported.get(subject, {})
+        tenant, earlier = result.tenant, self.state.reported.get(subject, {})
         present = {row.id.lower(): outage.kind for row in outage.consumers} if outage else {}
         # A lost key is the worst, so a store that falls silent afterwards is no news.
         news = {
@@ -103,7 +103,7 @@ class AlarmUpdate:
             if outage.kind is not OutageKind.NO_KEY and subject not in self.confirmed:
                 self.doubts.add(subject)
                 return
-            self._queue(messages.describe_outage(tenant, outage, self.key))
+            self._queue(messages.describe_outage(result, outage, self.key))
         elif earlier and not lasting:
             former, ignored = (
                 self._name(earlier.keys() & ids) for ids in (tenant.former, accepted)

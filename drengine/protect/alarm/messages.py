@@ -12,9 +12,9 @@ from drengine.common.times import utc_seconds
 from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.present.outages import OutageKind, TenantOutage, name_of
-from drengine.present.reading import TenantReading
 from drengine.protect.alarm.state import AlarmMessage
 from drengine.protect.probe.state import KeyStatus
+from drengine.protect.scan.result import ScanResult
 
 _MOST_LINES: Final = 5
 
@@ -26,12 +26,14 @@ def name_subject(outage: TenantOutage) -> str:
     return f"{'vault' if outage.store.is_vault else 'hsm'}/{outage.name}".lower()
 
 
-def describe_outage(tenant: TenantReading, outage: TenantOutage, key: str) -> AlarmMessage:
-    """Return the alarm for an outage that is new, or has spread."""
+def describe_outage(result: ScanResult, outage: TenantOutage, key: str) -> AlarmMessage:
+    """Return the alarm for an outage that is new, or has spread. Its command is the screen's."""
+    tenant, ids = result.tenant, {consumer.id for consumer in outage.consumers}
     lines = [f"At {utc_seconds(tenant.read_ms)}, {outage.problem}."]
     if outage.kind is OutageKind.NO_KEY:
         stores = (store for store in tenant.stores if name_of(store) == outage.store)
-        causes = [cause.text for store in stores for cause in store.diagnosis.causes]
+        every = (cause for store in stores for cause in store.diagnosis.causes)
+        causes = [cause.text for cause in every if ids & {row.id for row in cause.consumers}]
         lines += [f"Cause: {cause}." for cause in causes[:_MOST_LINES]]
     has_sql = any(row.type in (MANAGED_INSTANCE, SQL_SERVER) for row in outage.consumers)
     if outage.deadline_ms:
@@ -44,7 +46,8 @@ def describe_outage(tenant: TenantReading, outage: TenantOutage, key: str) -> Al
             "Until the key is back, don't fail over, restart or scale an instance that uses it."
             " That discards its cached key."
         )
-    lines.append(f"To see the recovery options: {outage.recover_command()}")
+    recover = outage.recover_command(result.exclude_accepted(outage))
+    lines.append(f"To see the recovery options: {recover}")
     headline = f"Outage: {outage.problem}"
     return AlarmMessage(name_subject(outage), KeyStatus.UNUSABLE, key, headline, tuple(lines))
 

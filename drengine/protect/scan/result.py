@@ -144,7 +144,7 @@ class ScanResult:
     def next_commands(self) -> list[str]:
         """The recovery of each outage; if there are none, the protection of each HSM."""
         lines = [
-            replace(outage.recover_command(self._exclude_accepted(outage)), why=_WHY[outage.kind])
+            replace(outage.recover_command(self.exclude_accepted(outage)), why=_WHY[outage.kind])
             for outage in self.outages
         ]
         hsms = [store for store in self.tenant.stores if store.in_use.hsm]
@@ -156,7 +156,7 @@ class ScanResult:
         ]
         return list(dict.fromkeys(map(str, lines)))
 
-    def _exclude_accepted(self, outage: TenantOutage) -> list[str]:
+    def exclude_accepted(self, outage: TenantOutage) -> list[str]:
         """Return the option that leaves out accepted consumers. An HSM's kit has its own list."""
         own = (row for row in self.dependencies if name_of(row.store) == outage.store)
         accepted = [row.chain.consumer.name for row in own if row.is_accepted]
@@ -187,7 +187,7 @@ class ScanResult:
             "next": self.next_commands,
             "present": {
                 "read_ms": self.tenant.read_ms,
-                "outages": [row.to_json(self._exclude_accepted(row)) for row in self.outages],
+                "outages": [row.to_json(self.exclude_accepted(row)) for row in self.outages],
                 "unread": list_unread(self.tenant),
             },
         }

@@ -108,6 +108,21 @@ def test_an_ignored_outage_is_silent_until_access_has_returned():
     assert job.result.outages
 
 
+def test_a_later_alarm_leaves_an_accepted_consumer_out_of_its_repair():
+    job = Job()
+    job.run(REVOKED)
+    job.ignored = [finding.id for finding in job.result.of_level("broken")]
+    job.run(REVOKED)
+    revoked = with_settings(VAULT, policies={})
+    other = with_resource(VAULT, id="/other", name="other", principals=("other",), identity=None)
+    both = replace(revoked, consumers=(*revoked.consumers, *other.consumers))
+    assert job.run(tenant_of(both)) == [ALARM]
+    *findings, advice = job.messages[0].lines
+    assert advice.endswith("recover --vault kv --input exclude_consumers=shop")
+    assert [line for line in findings if "shop" in line] == []
+    assert any(line.startswith("Cause: other") for line in findings)
+
+
 def test_without_its_state_an_old_ignore_swallows_no_alarm():
     (finding,) = judge_tenant(REVOKED).of_level("broken")
     assert Job(finding.id).run(REVOKED) == [ALARM]
