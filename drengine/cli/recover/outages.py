@@ -63,6 +63,7 @@ class OutageReport:
     _announced: set[tuple[str, str]] = field(default_factory=set)
     _began: float = field(default_factory=time.monotonic)
     _has_concluded: bool = False
+    _has_named_unread: bool = False
     _repeat: Timer | None = None
     _lock: Lock = field(default_factory=Lock)
 
@@ -92,6 +93,7 @@ class OutageReport:
         """Return the state for a run's screen, which keeps showing the other outages."""
         self.has_driven = True
         self._display = PresentState(other_outages=self._display.other_outages)
+        self._show_news()
         return self._display
 
     def conclude(self, *, has_ended: bool, may_wait: bool) -> StillDown:
@@ -113,8 +115,7 @@ class OutageReport:
         left = [outage for outage in outages if not outage.is_elsewhere]
         lines = [f"✗ Still down: {self._describe(outage)}." for outage in left]
         lines += self._describe_elsewhere(outages)
-        if has_ended or self.watch.tenant is None:
-            lines += self._describe_unread(with_own=not self.has_driven)
+        lines += self._describe_unread(with_own=not self.has_driven)
         commands = list(filter(None, map(self._advise, left)))
         return StillDown(
             left, list(map(one_line, lines)), commands, self.watch.tenant, self.has_driven
@@ -146,6 +147,9 @@ class OutageReport:
                 self._repeat.daemon = True
                 self._repeat.start()
             lines = self._describe_new(others) if self.is_text or self.has_driven else []
+            if self.has_driven and self.watch.tenant and not self._has_named_unread:
+                self._has_named_unread = True  # the run may wait for hours before its result
+                lines += self._describe_unread(with_own=False)
         say_above_question(lines)
 
     def _read_again(self) -> None:

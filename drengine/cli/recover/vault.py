@@ -30,7 +30,8 @@ from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.vault_doubts import advise_on_doubts
 from drengine.estate.consumers.kinds import kind_of
 from drengine.present.outages import StoreName
-from drengine.recover.incident.open_repairs import find_open_repairs
+from drengine.recover.incident.changed_inputs import describe_ended_exclusion, keep_exclusions
+from drengine.recover.incident.open_repairs import find_open_repairs, read_last_inputs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
 from drengine.recover.incident.wrap_up import seal_and_verify, update_kit, write_vault_record
 from drengine.recover.planner.find_options import RecoverRequest
@@ -64,6 +65,8 @@ def recover_vault(
             return drive_and_record(operator, run)
         if run in find_open_repairs(home, request.run_class).values():
             operator.drive(run)  # only ends it
+        replaced = read_last_inputs(home, request.run_class, name)
+        request = replace(request, inputs=keep_exclusions(request.inputs, replaced))
     vault = read_vault_state(AzureReader(home, operator.sign_in, reporter), request.run_class, name)
     return _offer_repair(operator, request, vault, may_start=may_start)
 
@@ -88,6 +91,10 @@ def _offer_repair(
     if refusal:
         refusal.details = {"vault": vault.name, "access": vault.diagnosis.to_json()}
         raise refusal
+    earlier = read_last_inputs(operator.home, request.run_class, vault.name)
+    affected = (chain.consumer.id for chain in vault.diagnosis.affected)
+    if warning := describe_ended_exclusion(earlier, request.inputs, affected):
+        reporter.warning(f"⚠ {warning}")
     wanted = request_repair(request, vault)
     if not may_start:
         proposal = {"vault": vault.name, "access": vault.diagnosis.to_json()}

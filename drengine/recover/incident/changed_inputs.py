@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -120,6 +120,26 @@ def confirm_new_exclusion(operator: Operator, plans: Sequence[Plan], given: Json
         return reason
     hint = f"To replace it, end it: {_cancel_command(run)}\nThen run this command again."
     raise GuardError(f"run {run} {reason}, so it wasn't continued; nothing was changed", hint=hint)
+
+
+def keep_exclusions(given: JsonObject, replaced: JsonObject) -> JsonObject:
+    """Return the inputs for a run that replaces another: whoever that one left out stays out."""
+    names = dict.fromkeys([*as_names(replaced.get(EXCLUDE)), *as_names(given.get(EXCLUDE))])
+    return {**given, EXCLUDE: [*names]} if names else given
+
+
+def describe_ended_exclusion(earlier: JsonObject, given: JsonObject, ids: Iterable[str]) -> str:
+    """Return a warning if a new repair is for consumers that an earlier one left out; else ""."""
+    before, now = as_names(earlier.get(EXCLUDE)), as_names(given.get(EXCLUDE))
+    ended = [name for name in ids if is_among(name, before) and not is_among(name, now)]
+    names = [name.rpartition("/")[2] for name in ended]
+    if not names:
+        return ""
+    option = command("--input {}", f"{EXCLUDE}={','.join([*now, *names])}")
+    return one_line(
+        f"The last repair left out {format_names(names)} on purpose, and this one restores that"
+        f" access. To keep it revoked, add {option}"
+    )
 
 
 def refuse_new_exclusion(plans: Sequence[Plan], given: JsonObject) -> None:

@@ -21,6 +21,7 @@ from drengine.engine.core.optional_commands import is_own_work_left
 from drengine.engine.state.read_traits import traits_of_error
 from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.purpose import Purpose
+from drengine.recover.incident.changed_inputs import keep_exclusions
 from drengine.recover.incident.next_action import newest_attempt
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.find_options import RecoverRequest
@@ -53,6 +54,7 @@ def offer_repair(session: RecoverySession, result: DriveResult) -> Plan | None:
         session.reload_runs()
         session.refuse_to_drop_signatures()
         inputs = {**session.request.inputs, **_read_inherited_inputs(session, view)}
+        inputs = {**keep_exclusions(inputs, view.root.first_record["inputs"])}
         request = replace(session.request, way=TRIAGE, inputs=inputs, replaces_run=view.root_run)
         return session.operator.choose_plan(request, is_agreed=False)
     except DrError as error:  # the stopped run's result shows the other ways to continue

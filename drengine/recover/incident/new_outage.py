@@ -20,7 +20,7 @@ from drengine.estate.consumers.outage import InaccessibleDatabase, awaits_reseed
 from drengine.estate.recovery.follow_up import protect_command
 from drengine.estate.session_knowledge import IndexedHsm, RecordedHsm
 from drengine.host.home import Home
-from drengine.recover.incident.changed_inputs import refuse_new_exclusion
+from drengine.recover.incident.changed_inputs import describe_ended_exclusion, refuse_new_exclusion
 from drengine.recover.incident.later_cause import continue_outage
 from drengine.recover.incident.next_action import Health, hsm_to_read, instances_to_switch
 from drengine.recover.incident.session import RecoverySession
@@ -59,6 +59,10 @@ def read_health(session: RecoverySession, recovery: KnownRun) -> Health:
     if databases or consumers:
         _turn_to_new_outage(session, recovery, databases, consumers)
         down = instances | {consumer.name for consumer in (*other_consumers, *azure.reverted)}
+        if warning := describe_ended_exclusion(
+            recovery.inputs, session.request.inputs, sorted(down)
+        ):
+            session.reporter.warning(f"⚠ {warning}")
         continue_outage(session, recovery, {name.lower() for name in down})
         return Health.NEW_OUTAGE
     is_silent = isinstance(hsm.listed, RecordedHsm)  # its errors would only repeat this one fact

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from drengine.common.errors import GuardError, Locked
 from drengine.common.ids import RunId
@@ -14,6 +15,7 @@ from drengine.estate.consumers.missing_keys import find_missing_key
 from drengine.recover.incident.changed_inputs import (
     confirm_new_exclusion,
     describe_changed_input,
+    keep_exclusions,
     warn_of_dropped_inputs,
 )
 from drengine.recover.incident.follow_up import ids_not_left_out, plan_follow_up
@@ -55,6 +57,8 @@ def resume_run(session: RecoverySession, known: KnownRun) -> bool:
         reason = "" if is_ending else _ask_to_abandon(session, known, view, plans)
         if reason:
             cancel_and_warn(session, store, run, reason)
+            inputs = keep_exclusions(session.request.inputs, known.inputs)
+            session.request = replace(session.request, inputs=inputs)
             view = read_run(store, run)
             is_ending = True
             if view.follow_up_after_cancel:
