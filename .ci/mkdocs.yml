@@ -77,7 +77,7 @@ nav:
       - docs/reference/recovery-cases.md
       - docs/reference/reports.md
       - docs/reference/runbooks.md
-      - docs/reference/scan.md
+      - docs/reference/scan-and-alarm.md
       - docs/reference/threats.md
       - docs/reference/troubleshooting.md
       - docs/reference/upgrade.md

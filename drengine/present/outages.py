@@ -64,6 +64,7 @@ class TenantOutage:
         deadline_ms: when auto-heal may end; None if Azure doesn't show when the outage began.
         group: as its secondary sees it.
         is_elsewhere: it concerns no consumer or group of the store that a kit or an option names.
+        healing: the id of each consumer that no run can help -> how it comes back.
     """
 
     kind: OutageKind
@@ -73,6 +74,12 @@ class TenantOutage:
     deadline_ms: int | None = None
     group: FailoverGroup | None = None
     is_elsewhere: bool = False
+    healing: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def is_healing(self) -> bool:
+        """Whether its consumers only have to come back, so that a run has nothing to do."""
+        return all(consumer.id in self.healing for consumer in self.consumers)
 
     @property
     def name(self) -> str:
@@ -98,6 +105,8 @@ class TenantOutage:
         if self.kind is OutageKind.SILENT_STORE:
             return f"{self.store} doesn't respond, so {names} may have only a cached key"
         place = f" in {self.store}" if self.store.name else ""
+        if self.is_healing:
+            return f"Azure still reports {names} as inaccessible, but no link to the key is broken"
         text = f"{names} can't use {'its' if len(self.consumers) == 1 else 'their'} key{place}"
         if down := sum(self.inaccessible.values()):
             text += f", and {format_count(down, 'database is', 'databases are')} inaccessible"
@@ -133,6 +142,8 @@ def list_outages(tenant: TenantReading, revoked: Collection[str] = ()) -> list[T
 def _list_store_outages(tenant: TenantReading, revoked: Collection[str]) -> Iterator[TenantOutage]:
     affected = _find_affected(tenant)
     silent = {name_of(store): store for store in tenant.stores if _is_silent(store)}
+    chains = (chain for store in tenant.stores for chain in store.diagnosis.affected)
+    healing = {chain.consumer.id: chain.healing_advice for chain in chains if chain.healing_advice}
     for name in dict.fromkeys([*affected, *silent]):
         kind, databases = OutageKind.NO_KEY, affected.get(name, {})
         if name in silent and not any(databases.values()):
@@ -145,7 +156,7 @@ def _list_store_outages(tenant: TenantReading, revoked: Collection[str]) -> Iter
         )
         if consumers:
             inaccessible = {consumer.id: databases[consumer.id] for consumer in consumers}
-            outage = TenantOutage(kind, name, consumers, inaccessible)
+            outage = TenantOutage(kind, name, consumers, inaccessible, healing=healing)
             yield replace(outage, deadline_ms=_find_deadline_ms(tenant, outage))
 
 

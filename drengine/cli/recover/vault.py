@@ -139,8 +139,12 @@ def _find_refusal(vault: VaultState) -> GuardError | None:
             hint="Check its name, and the tenant: az account show. The role Reader on its"
             " subscription shows a deleted vault, too.",
         )
-    if vault.is_affected or vault.in_doubt:
+    if vault.diagnosis.has_work:
         return None
+    if healing := vault.diagnosis.affected:
+        advice = (f"{chain.consumer.name}: {chain.healing_advice}." for chain in healing)
+        text = f"no link to a key of the vault {vault.name} is broken, so a run has nothing to do"
+        return GuardError(text, hint="\n".join(advice))
     problem = f"no consumer is known to lack a key of the vault {vault.name}; nothing was changed"
     unchecked = [f"Not checked: {format_names(vault.gaps)}"] if vault.gaps else []
     advice = advise_on_doubts(vault.reading, vault.diagnosis, vault.principal)

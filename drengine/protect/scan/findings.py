@@ -235,12 +235,16 @@ def _outage_findings(tenant: TenantReading, outage: TenantOutage) -> Iterator[Sc
         for consumer in unexplained:
             count = outage.inaccessible[consumer.id]
             what = format_count(count, "database is", "databases are") if count else "it is"
+            advice = (
+                "Find the cause, and revalidate the key. Don't restart or fail over the instance."
+            )
+            healing = outage.healing.get(consumer.id, "")
             yield ScanFinding(
                 identify_inaccessible(consumer),
                 Level.BROKEN,
                 f"{consumer.name}: {what} inaccessible, and the scan found no broken link",
-                "Find the cause, and revalidate the key. Don't restart or fail over the instance.",
-                recover,
+                f"{healing[:1].upper()}{healing[1:]}." if healing else advice,
+                "" if healing else recover,
             )
 
 

@@ -146,8 +146,9 @@ class ScanResult:
         lines = [
             replace(outage.recover_command(self.exclude_accepted(outage)), why=_WHY[outage.kind])
             for outage in self.outages
+            if not outage.is_healing
         ]
-        hsms = [store for store in self.tenant.stores if store.in_use.hsm]
+        hsms = [store for store in self.tenant.stores if store.in_use.hsm and not self.outages]
         lines = lines or [
             next_command(
                 "drengine init --hsm {}", store.name, why="protects it, unless it has a kit"
