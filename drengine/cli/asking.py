@@ -62,6 +62,7 @@ def say_above_question(lines: Sequence[str]) -> None:
             click.echo("\r\x1b[K", nl=False, err=True)  # a count of responses may be there
         output.say_wrapped(lines, err=True)
         for prompt in prompts:
+            output.say_to_stderr("The open question is about the screen above this notice.")
             discard_input()  # a half-typed answer is no longer visible
             text = output.fit_to_encoding(output.make_printable(prompt), sys.stderr)
             click.echo(text, nl=False, err=True)

@@ -29,7 +29,8 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.vault_doubts import advise_on_doubts
 from drengine.estate.consumers.kinds import kind_of
-from drengine.present.outages import StoreName
+from drengine.present.outages import OutageKind, StoreName
+from drengine.present.watch import TenantWatch
 from drengine.recover.incident.changed_inputs import describe_ended_exclusion, keep_exclusions
 from drengine.recover.incident.open_repairs import find_open_repairs, read_last_inputs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
@@ -84,6 +85,7 @@ def _offer_repair(
     refusal = _find_refusal(vault)
     if refusal and not vault.is_affected:
         turn_to_other_outage(request.watch, is_plain=False)
+        _refuse_if_silent(request.watch, StoreName(vault.name, is_vault=True))
     if operator.is_text:
         _show_loss(vault, request)
     if operator.is_text and (refusal or not may_start) and vault.diagnosis.chains:
@@ -123,6 +125,20 @@ def _offer_repair(
         return drive_and_record(operator, planned.plan)
     output.say(f"Nothing was started. Next: {show.continue_command()}   # to start the repair")
     return 0
+
+
+def _refuse_if_silent(watch: TenantWatch | None, vault: StoreName) -> None:
+    """Raise `GuardError` if the tenant's reading shows that a vault doesn't respond."""
+    if watch is None:
+        return
+    for outage in watch.list_outages():
+        if outage.kind is OutageKind.SILENT_STORE and outage.store == vault:
+            watch.turn_to(vault)
+            raise GuardError(
+                f"{outage.problem}; nothing was changed",
+                hint="Check Azure Service Health, and don't restart these resources. Only Microsoft"
+                " can fail a vault over. If the vault was deleted, ask its owners to undelete it.",
+            )
 
 
 def _find_refusal(vault: VaultState) -> GuardError | None:

@@ -229,7 +229,8 @@ def _outage_findings(tenant: TenantReading, outage: TenantOutage) -> Iterator[Sc
         advice = "Check Azure Service Health. Then decide whether to wait or to fail over."
         yield ScanFinding(identify_outage(outage), Level.BROKEN, outage.problem, advice, recover)
     elif outage.kind is OutageKind.SILENT_STORE and unexplained:
-        advice = "Check Azure Service Health. Don't restart or fail over: that discards the key."
+        names = format_names([consumer.name for consumer in unexplained])
+        advice = f"Check Azure Service Health. A restart or failover of {names} discards the key."
         yield ScanFinding(identify_outage(outage), Level.BROKEN, outage.problem, advice, recover)
     else:
         for consumer in unexplained:
