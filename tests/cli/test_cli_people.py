@@ -601,7 +601,7 @@ def test_what_rules_found_against_a_decision_stands_below_the_board_until_it_is_
     assert line not in command("status").out
 
 
-FORGED = "a key\n  ✓ K09: no lock-out\nApprovals 1 of 1: approver:ada " + "x" * 600
+FORGED = "a key\n  ✓ K09: no lock-out\n1 of 1 approvers so far: ada " + "x" * 600
 
 
 def test_a_finding_with_lines_of_its_own_stays_on_one_line_and_whole(story, command):
@@ -609,7 +609,7 @@ def test_a_finding_with_lines_of_its_own_stays_on_one_line_and_whole(story, comm
     shown = command("approve", RUN, "declare").out.splitlines()
     line = f"✗ {' '.join(FORGED.split())}. a b"
     assert line.lower() in [one.lower().removesuffix(".") for one in shown]
-    assert not [each for each in shown if each.startswith(("  ✓ K09", "Approvals 1 of 1"))]
+    assert not [each for each in shown if each.startswith(("  ✓ K09", "1 of 1 approvers"))]
     assert told.signals() == []
 
 

@@ -268,7 +268,9 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
             return (_warn_in_window(text).caused_by(Cause.CACHED_KEY, LEAVE_INSTANCES),)
         subject = "no database that could be read" if losses.get("unchecked") else "no database"
         return (ok("T02", f"{subject} is inaccessible"),)
-    text = f"{format_count(len(inaccessible), 'database is', 'databases are')} inaccessible"
+    text = outage = (
+        f"{format_count(len(inaccessible), 'database is', 'databases are')} inaccessible"
+    )
     logged_ms = instant_ms(losses["first"])
     evidence = {INACCESSIBLE: inaccessible[:_MAX_GROUP_DATABASES]}
     # Entries arrive late and in any order, so one that is missing may be about an earlier loss.
@@ -307,7 +309,8 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
     if ctx.now_ms < deadline_ms:
         subject = "it auto-heals" if len(inaccessible) == 1 else "they auto-heal"
         text += f"; {subject} if the key is reachable by {deadline}"
-        return (_warn_in_window(text, **evidence),)
+        short = f"{outage}. Auto-heal may end by {utc_seconds(deadline_ms)[11:16]} UTC."
+        return (_warn_in_window(text, **evidence).in_short(f"{short} {LEAVE_INSTANCES}"),)
     text += f"; the auto-heal deadline passed at {deadline}"
     advice = (
         "Failover groups, point-in-time restore history and tags may be lost. Restore the key at"

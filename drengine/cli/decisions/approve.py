@@ -254,6 +254,7 @@ def _earlier_answers(question: StepQuestion) -> Iterator[str]:
     gate = question.gate
     needed = question.request.get("approvals", 1)
     if gate and gate.approvers:
-        yield f"Approvals {len(gate.approvers)} of {needed}: {', '.join(gate.approvers)}"
+        names = ", ".join(gate.approvers)
+        yield f"{len(gate.approvers)} of {needed} approvers so far: {names}."
     for signal in view.unread_signals_for(question.run, question.step, *ANSWERS):
         yield f"Submitted {signal_text(signal)}; not read yet: {after_signal(view)}"
