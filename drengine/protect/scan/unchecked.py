@@ -14,6 +14,7 @@ from drengine.estate.consumers.key_users import list_path
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SWITCHED, kind_of
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.estate.request_failures import FailedRead, Failure
+from drengine.present.outages import OutageKind, list_outages, name_of
 from drengine.present.reading import StoreReading, TenantReading
 from drengine.protect.scan.findings import Level, ScanFinding
 
@@ -34,8 +35,9 @@ def list_unchecked(tenant: TenantReading) -> Iterator[ScanFinding]:
             advice = "The role Reader on the subscription shows it."
             line = command(_GRANT, "Reader", principal, f"/subscriptions/{subscription}")
         yield ScanFinding(finding_id, Level.UNCHECKED, read.text, advice, line)
+    silent = {row.store for row in list_outages(tenant) if row.kind is OutageKind.SILENT_STORE}
     for store in tenant.stores:
-        yield from _unread_in_store(store, principal)
+        yield from _unread_in_store(store, principal, is_silent=name_of(store) in silent)
     for pair in tenant.pairs:
         for store in tenant.stores:
             if why := pair.unread.get(store.name):
@@ -54,13 +56,17 @@ def _name_read(path: str, failed: Collection[str]) -> str:
     return subscription or path.strip("/").replace(" ", "-")
 
 
-def _unread_in_store(store: StoreReading, principal: str) -> Iterator[ScanFinding]:
+def _unread_in_store(
+    store: StoreReading, principal: str, *, is_silent: bool
+) -> Iterator[ScanFinding]:
     reading = store.in_use
     if reading.is_hsm_lost:
         return
     if reading.store is None:
         why = reading.vault.why_unknown if reading.vault else reading.why_hsm_unknown
         advice = "The role Reader on its subscription shows it, unless it was purged."
+        if is_silent:
+            advice = f"Scan again when the {reading.noun} responds."
         message = f"the {reading.noun} {store.name}: {why}"
         yield ScanFinding(f"unread:{store.name}", Level.UNCHECKED, message, advice)
     keys = (*reading.keys, *store.linked.keys)

@@ -68,6 +68,14 @@ def test_an_hsm_that_was_not_found_is_not_taken_for_a_deleted_key():
     assert [name for name, level in levels.items() if level != "unchecked"] == ["inaccessible:shop"]
 
 
+def test_an_hsm_that_does_not_respond_asks_for_no_role():
+    keys = (KeyRead(KID, Unread(Barrier.OTHER, "503", is_transient=True)),)
+    silent = replace(healthy(), hsm=None, why_hsm_unknown="503", keys=keys)
+    findings = judge_tenant(tenant_of(silent)).findings
+    assert "silent-store" in [finding.rule for finding in findings]
+    assert [finding.id for finding in findings if "Reader" in finding.advice] == []
+
+
 def test_a_role_that_only_a_group_could_give_is_not_taken_for_granted():
     through_group = with_settings(SAFE, policies={"group": {"keys": ["all"]}})
     assert levels_of(tenant_of(through_group)) == {"unread-role:kv/shop": "unchecked"}
