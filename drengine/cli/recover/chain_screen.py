@@ -79,7 +79,7 @@ def render_chains(
     rows = [
         *_list_causes(azure, diagnosis.causes, LinkState.BROKEN, detail),
         *_list_causes(azure, diagnosis.possible_causes, LinkState.UNREAD, detail),
-        *_list_remarks(diagnosis, chains),
+        *_list_remarks(diagnosis, chains, in_full=in_full),
     ]
     table = _render_table(diagnosis, chains, layout, in_full=in_full)
     return ["", *table, "", *layout.labels(rows, label_width=LABEL_WIDTH)]
@@ -143,7 +143,9 @@ def _describe_cause(cause: AccessCause, state: LinkState, change: ResourceChange
     return ". ".join([*sentences, f"{who} {cause.remedy}."])
 
 
-def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterator[LabelRow]:
+def _list_remarks(
+    diagnosis: Diagnosis, chains: Sequence[AccessChain], *, in_full: bool
+) -> Iterator[LabelRow]:
     """Yield why links are unread, and what else is known of inaccessible databases."""
     names: dict[tuple[str, str], list[str]] = {}
     for chain in chains:
@@ -161,6 +163,10 @@ def _list_remarks(diagnosis: Diagnosis, chains: Sequence[AccessChain]) -> Iterat
             remarks.append(("Databases", "some are inaccessible because of their replication"))
         if list_lacking_key(chain.access.unrelated):
             remarks.append(("Databases", "some are inaccessible for lack of another key"))
+        role = chain.links[Link.ROLE]
+        if diagnosis.store == "vault" and role.causes and not in_full:
+            # Its possible cause and the plan's warning have said that.
+            remarks = [remark for remark in remarks if remark[1] != role.evidence]
         for remark in remarks:
             names.setdefault(remark, []).append(chain.consumer.name)
     for (label, text), consumers in names.items():
