@@ -101,6 +101,12 @@ class IncidentAccount:
         yield "RPO", _describe_backup_age(self.recovery.rpo)
 
     @property
+    def began_by_ms(self) -> int:
+        """The start. If it is unknown, SQL's log may show the outage before the run was planned."""
+        start_ms, key_lost_ms = self.times.start_ms, self.recovery.key_lost_ms
+        return start_ms if self.times.is_start_known else min(start_ms, key_lost_ms or start_ms)
+
+    @property
     def diagnosis(self) -> str:
         """What a repair found before it changed anything; empty for other recoveries."""
         steps = (step for step in self.recovery.steps if step.action == READ_ACCESS)
@@ -152,6 +158,11 @@ class IncidentAccount:
         start = utc(self.times.start_ms)
         if self.times.is_start_known:
             return f"{start}."
+        if self.began_by_ms < self.times.start_ms:
+            return (
+                f"Unknown, but no later than {utc(self.began_by_ms)}, when a database became"
+                f" inaccessible. The measured times count only from {start}, so they are too short."
+            )
         return (
             f"Unknown, but no later than {start}. The times count from then, so may be too short."
         )

@@ -14,7 +14,9 @@ from drengine.evidence.facts.accepted_risks import list_causes
 from drengine.evidence.facts.json_fields import person
 from drengine.evidence.facts.types import EvidenceFacts, FailoverFacts
 from drengine.evidence.report.incident_summary import IncidentAccount
-from drengine.evidence.report.results import gate_facts_of, recovers, replaces_primary, subject_of
+from drengine.evidence.report.outcome import headline
+from drengine.evidence.report.results import gate_facts_of, replaces_primary, subject_of
+from drengine.evidence.report.scope import find_scope
 from drengine.evidence.report.summary import (
     describe_ending,
     describe_recovery,
@@ -38,11 +40,28 @@ def tell_story(account: IncidentAccount) -> list[str]:
     failovers = describe_failovers(facts)
     if facts.verdict not in _RECOVERED:
         return [loss, _describe_run(facts), *failovers, *describe_ending(facts)]
+    if find_diagnosis(facts) and not find_scope([facts]).changed:
+        opening = [loss] if account.loss.causes else []  # someone else may have repaired it
+        return [*opening, _describe_run(facts), "It recorded no change in Azure.", *headline(facts)]
     if not failovers:
-        return [loss, _describe_remedy(facts), describe_service(facts)]
+        return [loss, _describe_remedy(facts), _describe_service(account)]
     if replaces_primary(facts):
-        return [loss, *failovers, describe_service(facts)]
+        return [loss, *failovers, _describe_service(account)]
     return [loss, _describe_remedy(facts), *failovers]
+
+
+def _describe_service(account: IncidentAccount) -> str:
+    """Return when the service was back, or for whom it wasn't."""
+    facts, back_ms = account.recovery, account.recovery.rto.to_ms
+    if still_down := " ".join(headline(facts)):
+        return still_down
+    if account.times.is_start_known or back_ms is None:
+        return describe_service(facts)
+    least = duration(back_ms - account.began_by_ms)
+    return (
+        f"Service was confirmed on {minute(back_ms)}, at least {least} after the outage began; its"
+        " exact start is unknown."
+    )
 
 
 def _tell_planned_work(facts: EvidenceFacts) -> list[str]:
@@ -79,7 +98,7 @@ def _describe_run(facts: EvidenceFacts) -> str:
 
 def _describe_loss(account: IncidentAccount) -> str:
     facts, loss, times = account.recovery, account.loss, account.times
-    when = f"{'on' if times.is_start_known else 'no later than'} {minute(times.start_ms)}"
+    when = f"{'on' if times.is_start_known else 'no later than'} {minute(account.began_by_ms)}"
     if facts.lost_region:
         lost = times.written_off
         place = f", with {join_names(lost)}," if lost else ""
@@ -113,7 +132,7 @@ def _describe_remedy(facts: EvidenceFacts) -> str:
         recovery = describe_recovery(facts, is_source_named=not facts.lost_region)
         return f"{recovery}, after {began}."
     restored = "The vault and the consumers' access were" if _is_undelete(facts) else "Access was"
-    return f"{restored} restored, after {began}."
+    return f"{restored} repaired, after {began}."
 
 
 def _is_undelete(facts: EvidenceFacts) -> bool:
@@ -182,7 +201,7 @@ def describe_causes(account: IncidentAccount, runs: Sequence[EvidenceFacts]) -> 
         f"{join_names([*dict.fromkeys(names)]) if names else 'Found'}: {problem}.{change}"
         for (problem, change), names in alike.items()
     ]
-    diagnosis = find_diagnosis(account.recovery) if recovers(account.recovery) else ""
+    diagnosis = find_diagnosis(account.recovery) if find_scope(runs).changed else ""
     return causes or list_causes(*runs) or [*filter(None, [diagnosis])]
 
 

@@ -107,7 +107,8 @@ class AuditRecord:
     @property
     def result_lines(self) -> list[str]:
         """The counts and losses of a run that belongs to no HSM's incident."""
-        return [*filter(None, describe_result(self.runs[0]))]
+        story = self.story
+        return [line for line in describe_result(self.runs[0]) if line and line not in story]
 
     @property
     def scope(self) -> Scope:

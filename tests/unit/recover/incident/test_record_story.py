@@ -186,6 +186,33 @@ def test_the_record_has_the_cause_and_who_made_the_change(incident_home, record_
     assert record.story[0].startswith("a and b lost access to the vault kv")
 
 
+@pytest.fixture
+def repair(incident_home, record_of):
+    """The record of a repair whose start nobody gave."""
+    record = record_of(incident_home.estate.recover(incident_at="2026-11-22T09:58:00.000Z"))
+    assert not record.account.times.is_start_known
+    return record
+
+
+def test_an_outage_counts_from_the_first_inaccessible_database(repair):
+    (facts,) = repair.runs
+    lost_ms = facts.incident.at_ms - 11 * 60_000
+    record = replace(repair, runs=[replace(facts, key_lost_ms=lost_ms)])
+    assert "no later than 2026-11-22 at 09:47 UTC" in record.story[0]
+    assert "at least 13m" in record.story[-1]
+    assert "first inaccessible database: 13m" in render_record(record.runs[0], record)
+
+
+def test_the_story_does_not_call_the_service_back_while_a_consumer_is_down(repair, monkeypatch):
+    monkeypatch.setattr("drengine.evidence.report.story.headline", lambda _: ["pg-a was down."])
+    assert repair.story[-1] == "pg-a was down."
+
+
+def test_a_repair_that_changed_nothing_claims_no_repair(repair, monkeypatch):
+    monkeypatch.setattr("drengine.evidence.report.story.find_diagnosis", lambda _: "0 are down")
+    assert ("It recorded no change in Azure." in repair.story, repair.causes) == (True, [])
+
+
 @pytest.mark.parametrize(
     ("host", "path", "status", "resource"),
     [
