@@ -134,11 +134,12 @@ class OutageReport:
         ]
 
     def _show_news(self) -> None:
-        stores, busy = self.watch.focus.stores, self.watch.focus.busy
-        # The screens for the secondary's own store say what becomes of its group.
-        others = [outage for outage in self._list_others() if outage.store not in stores]
+        focus = self.watch.focus
+        # The screens of an HSM's recovery say what becomes of its groups.
+        hsms = {store for store in focus.stores if not (store.is_vault or focus.groups)}
+        others = [outage for outage in self._list_others() if outage.store not in hsms]
         with self._lock:
-            if self._has_concluded or not (stores or busy):
+            if self._has_concluded or not (focus.stores or focus.groups or focus.busy):
                 return
             urgent = [outage for outage in others if not outage.is_elsewhere]
             self._display.other_outages = tuple(map(self._describe_with_command, urgent))
@@ -186,7 +187,7 @@ class OutageReport:
         focus = self.watch.focus
         new = ["--new"] if outage.store in focus.busy else []  # or it would wait for that run
         recover = outage.recover_command([*new, *self.options])
-        label = "Another outage" if focus.stores else "Outage"
+        label = "Another outage" if focus.stores or focus.groups else "Outage"
         return one_line(f"⚠ {label}: {self._describe(outage)}. Recover it{where}: {recover}")
 
     def _describe_elsewhere(self, outages: Sequence[TenantOutage]) -> list[str]:

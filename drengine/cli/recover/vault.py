@@ -94,8 +94,8 @@ def _offer_repair(
         refusal.details = {"vault": vault.name, "access": vault.diagnosis.to_json()}
         raise refusal
     earlier = read_last_inputs(operator.home, request.run_class, vault.name)
-    affected = (chain.consumer.id for chain in vault.diagnosis.affected)
-    if warning := describe_ended_exclusion(earlier, request.inputs, affected):
+    ids = [chain.consumer.id for chain in vault.diagnosis.affected]
+    if warning := describe_ended_exclusion(earlier, request.inputs, ids):
         reporter.warning(f"⚠ {warning}")
     wanted = request_repair(request, vault)
     if not may_start:

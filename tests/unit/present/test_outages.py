@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from support.access_readings import NOW, healthy
 from support.tenant_readings import renamed, tenant_of, with_version
 from support.vault_readings import healthy_vault, with_settings
 
+from drengine.cli.recover.outages import OutageReport
 from drengine.cli.recover.saved_result import list_unconfirmed, list_written_off, with_present
 from drengine.common.errors import AzureError
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
@@ -16,6 +18,7 @@ from drengine.estate.azure_resources import Database, FailoverGroup
 from drengine.estate.recovery.rows import WRITTEN_OFF, Health, ResourceRow
 from drengine.present.focus import Focus
 from drengine.present.outages import StoreName, list_outages, list_unread
+from drengine.present.watch import TenantWatch
 from drengine.protect.scan.result import judge_tenant
 from drengine.runs.status.overview import Overview
 
@@ -141,3 +144,20 @@ def test_a_saved_result_shows_as_working_only_what_the_present_confirms(tenant, 
 
     assert [row.health for row in shown.rows] == expected
     assert (shown.health, bool(shown.counts)) == (min(expected), min(expected) is Health.GOOD)
+
+
+@pytest.mark.parametrize(
+    ("stores", "groups", "named"),
+    [((), ("fog",), ["kv2"]), ((KV_2,), ("fog",), ["kv2"]), ((KV_2,), (), ["fog"])],
+    ids=["an open failover", "a new failover", "the repair of the secondary's vault"],
+)
+def test_a_waiting_run_names_the_outage_that_it_does_not_end(stores, groups, named):
+    watch = TenantWatch(Mock(), Mock(), Focus())
+    watch.tenant = replace(without_primary(), stores=tenant_of(disabled(TWO)).stores)
+    watch.turn_to(*stores, groups=groups)
+    report = OutageReport(watch)
+
+    lines = report.display_for_run().other_outages
+    report.stop_news()
+
+    assert ["fog" if "fog" in line else "kv2" for line in lines] == named
