@@ -106,8 +106,10 @@ class RegionReturn:
                 f"⚠ Only a cached key of {self.replaced_hsm} is left on {names}. A secondary that"
                 " loses it must be reseeded, which destroys the writes that were never replicated."
             )
+        elif self.on_replaced_hsm:
+            yield f"Still on {self.replaced_hsm}: {names}."
         elif self.replaced_hsm and self.responding_instances:
-            yield f"Still on {self.replaced_hsm}: {names or 'no instance that responds'}."
+            yield f"Already switched to the new HSM: {format_names(self.responding_instances)}."
         if self.was_forced and self.responding_instances:
             yield (
                 f"⚠ Don't force a failover group back, or drop its databases in {self.region}: they"

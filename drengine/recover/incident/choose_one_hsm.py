@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from drengine.actions.key_use.ask_written_off import find_responding
+from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.plan import as_discovered
 from drengine.actions.shapes.recovery import PlannedChange
 from drengine.common.azure_ids import group_of, part_of_id, region_key
@@ -301,7 +302,9 @@ def record_reunion(kit: Kit, access: KitAccess, unused_hsm: str, target: HsmReso
 
 def advise_on_standby(reader: AzureReader, direction: Direction) -> str:
     """Return how the HSM that consumers have left becomes a standby again; empty if it was none."""
-    hsm = reader.read(direction.source, lambda session: session.cloud.hsms.find(direction.source))
+    name = direction.source
+    # Its region may have returned only in part.
+    hsm, _ = reader.read(name, lambda session: try_read(session.cloud.hsms.find(name)))
     standby = standby_of(hsm) if hsm else None
     if hsm is None or standby is None or standby.state != StandbyState.TAKEN_OVER:
         return ""
