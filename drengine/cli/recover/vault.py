@@ -158,9 +158,9 @@ def _find_refusal(vault: VaultState) -> GuardError | None:
     if vault.diagnosis.has_work:
         return None
     if healing := vault.diagnosis.affected:
-        advice = (f"{chain.consumer.name}: {chain.healing_advice}." for chain in healing)
+        waits = (f"{chain.consumer.name}: {chain.healing_advice}." for chain in healing)
         text = f"no link to a key of the vault {vault.name} is broken, so a run has nothing to do"
-        return GuardError(text, hint="\n".join(advice))
+        return GuardError(text, hint="\n".join(waits))
     problem = f"no consumer is known to lack a key of the vault {vault.name}; nothing was changed"
     unchecked = [f"Not checked: {format_names(vault.gaps)}"] if vault.gaps else []
     advice = advise_on_doubts(vault.reading, vault.diagnosis, vault.principal)
