@@ -109,6 +109,13 @@ steps:
           command offers the failback
         command: drengine recover
 
+  - id: check-writes
+    title: List the task for groups that didn't fail over
+    when: "${steps.prove.outputs.moved == ''}"
+    work:
+      - who: database owner
+        do: check that applications can write to the old primaries, because this run has failed no group over
+
   - id: find-lost-writes
     title: List the task for the writes that were lost
     when: "${steps.prove.outputs.moved != '' and values.is_forced}"

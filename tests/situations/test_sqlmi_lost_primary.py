@@ -172,6 +172,17 @@ def test_a_secondary_without_its_key_is_repaired_first_and_then_fails_over(build
 
 
 @pytest.mark.situations
+def test_another_consumers_declined_repair_does_not_block_the_failover(build):
+    revoked = InstanceSpec("mi-x", SURVIVING, ("logs",), "tde", vault="kv--we")
+    estate = build(replace(TWO_VAULTS, standalone=(revoked,)))
+    estate.suffer("access-revoked kv--we:mi-x", f"region-lost {LOST}")
+    operator = estate.recover()
+    operator.answers["Start option"] = "n"
+    finish(operator, exit_code=10)
+    assert estate.failovers == [FORCED]
+
+
+@pytest.mark.situations
 def test_twelve_groups_fail_over_side_by_side(build):
     groups = tuple(
         GroupSpec(

@@ -59,6 +59,7 @@ _KNOWN_KIT: Final = (
     "⚠ This machine has used a kit, which wasn't opened now, so only a plan is written.\n"
     "  To recover with that kit, add --kit ADDRESS, or run this beside its drengine.yaml."
 )
+_LOST_PRIMARY: Final = "sqlmi-lost-primary"
 _HELP_SECTIONS: Final = {
     "Everyday options": (
         *("--hsm", "--vault", "--files", "--kit"),
@@ -196,7 +197,10 @@ def recover_command(
     # These modules load Azure's libraries, which --help does not need.
     from drengine.cli.runs.write_plan import read_input_options  # noqa: PLC0415
     from drengine.recover.planner.find_options import RecoverRequest, named_hsm  # noqa: PLC0415
-    from drengine.recover.planner.other_outages import OtherOutage  # noqa: PLC0415
+    from drengine.recover.planner.other_outages import (  # noqa: PLC0415
+        OtherOutage,
+        turn_to_lost_primary,
+    )
     from drengine.runs.plans.from_kit import is_of_estate, kit_for_planning  # noqa: PLC0415
 
     planner = _create_planner(**options)
@@ -255,13 +259,22 @@ def recover_command(
                 if code is not None:
                     return code
             try:
+                if way == _LOST_PRIMARY:
+                    turn_to_lost_primary(request.watch)
+                    problem = "no group is known that has lost its primary, and can fail over"
+                    raise GuardError(problem, hint="To see why: drengine scan")  # noqa: TRY301
                 if vault:
-                    return _recover_vault(planner, request, vault, is_new=new, may_start=may_start)
-                return _offer_hsm(planner, request, is_new=new, may_start=may_start, no_kit=no_kit)
+                    code = _recover_vault(planner, request, vault, is_new=new, may_start=may_start)
+                else:
+                    code = _offer_hsm(
+                        planner, request, is_new=new, may_start=may_start, no_kit=no_kit
+                    )
+                _turn_past_declined_repair(planner, request, may_start=may_start)
+                return code  # noqa: TRY300
             except OtherOutage as other:
                 outage = other.outage
-            except (GuardError, InputError):
-                code = _turn_to_failovers(planner, request, may_start=may_start)
+            except (GuardError, InputError) as error:
+                code = _turn_to_failovers(planner, request, error, may_start=may_start)
                 if code is None:
                     raise
                 return code
@@ -327,15 +340,32 @@ def _recover_outage(
     may_start: bool,
 ) -> int:
     """Offer the repair of a vault, or the failover of a group, that the tenant's reading shows."""
+    from drengine.recover.planner.other_outages import OtherOutage  # noqa: PLC0415
+
     if not (outage.group and request.watch):
         name = outage.store.name
-        return _recover_vault(planner, request, name, is_new=is_new, may_start=may_start)
+        code = _recover_vault(planner, request, name, is_new=is_new, may_start=may_start)
+        try:
+            _turn_past_declined_repair(planner, request, may_start=may_start)
+        except OtherOutage as other:
+            return _recover_outage(planner, request, other.outage, is_new=is_new, may_start=True)
+        return code
     from drengine.cli.recover.lost_primary import recover_primary  # noqa: PLC0415
 
     operator = _create_operator(planner)
     return recover_primary(
         operator, request, request.watch, outage, is_new=is_new, may_start=may_start
     )
+
+
+def _turn_past_declined_repair(
+    planner: TerminalPlanner, request: RecoverRequest, *, may_start: bool
+) -> None:
+    """Raise `OtherOutage` if the operator has started no repair, and a group can fail over."""
+    from drengine.recover.planner.other_outages import turn_past_repair  # noqa: PLC0415
+
+    if may_start and planner.outages and not planner.outages.has_driven:
+        turn_past_repair(request.watch)
 
 
 def _continue_failover(planner: TerminalPlanner, request: RecoverRequest, plan: Plan) -> int | None:
@@ -345,7 +375,7 @@ def _continue_failover(planner: TerminalPlanner, request: RecoverRequest, plan: 
 
 
 def _turn_to_failovers(
-    planner: TerminalPlanner, request: RecoverRequest, *, may_start: bool
+    planner: TerminalPlanner, request: RecoverRequest, error: DrError, *, may_start: bool
 ) -> int | None:
     """If nothing needs a recovery, go on with an earlier lost primary; None if there is no work."""
     from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
@@ -357,7 +387,9 @@ def _turn_to_failovers(
     if plan:
         return _continue_failover(planner, request, plan)
     may_ask = may_start and not planner.has_start_flag
-    return offer_way_home(_create_operator(planner), request, may_ask=may_ask)
+    # A search that has found no HSM has nothing to add to the state of those groups.
+    is_answer = isinstance(error, InputError) and not watch.focus.named
+    return offer_way_home(_create_operator(planner), request, may_ask=may_ask, is_answer=is_answer)
 
 
 def _create_operator(planner: TerminalPlanner) -> TerminalOperator:

@@ -15,8 +15,8 @@ from drengine.cli.recover.vault import drive_and_record
 from drengine.cli.runs.write_plan import ask_incident_time, plan_cautions, save_plan, write_plan
 from drengine.cli.terminal import Terminal
 from drengine.common.canonical_json import Json
-from drengine.common.cautions import Audience, select_cautions
-from drengine.common.errors import GuardError, Locked
+from drengine.common.cautions import Audience, Cause, Caution, select_cautions
+from drengine.common.errors import GuardError, InputError, Locked
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.common.text import format_names, one_line
@@ -32,7 +32,7 @@ from drengine.recover.incident.failover_runs import (
 )
 from drengine.recover.incident.lost_primary import (
     LOST_PRIMARY,
-    find_silent_primaries,
+    find_pending_groups,
     list_failovers,
     read_groups_away,
 )
@@ -44,6 +44,7 @@ from drengine.recover.planner.reader import AzureReader
 from drengine.runbook.types.plan import Plan
 from drengine.runs.decisions.control import cancel_run
 from drengine.runs.decisions.submit import ActingPerson
+from drengine.runs.drive.create import skip_unsigned_warning
 from drengine.runs.plans.from_kit import with_kit
 from drengine.runs.plans.make_plan import Planned, PlanRequest, make_plan
 from drengine.runs.status.view import read_run
@@ -147,12 +148,18 @@ def _offer_failover(
         rows = _describe_options(operator, planned, region)
         output.say_lines(current_layout().labels(rows, label_width=LABEL_WIDTH))
         cautions = list(plan_cautions(planned, home.clock().now_ms()))
+        if operator.asks_gates:
+            unsigned = "Without a kit, approvals are unsigned."
+            cautions.append(Caution(Cause.UNSIGNED_APPROVALS, unsigned))
+            skip_unsigned_warning(reporter)
         if not operator.verbose:
             cautions = select_cautions(cautions, Audience.OPERATOR)
         show.show_cautions(cautions, in_full=operator.verbose or not operator.can_ask)
     is_forced = any(group["data_loss"] for group in list_failovers(planned.plan))
     failover = "a FORCED failover" if is_forced else "the failover"
-    question = f"Is {region} lost for longer than you can wait? Yes starts {failover}"
+    question = (
+        f"Is {region} lost for longer than you can wait? Yes starts the approvals for {failover}"
+    )
     if not (operator.has_start_flag or ask_yes(question, default=None)):
         output.say(f"Nothing was started. Next: {show.continue_command()}   # to decide again")
         return 0
@@ -220,7 +227,7 @@ def continue_failover(
         if any(other.run_id == run for other in find_open_failovers(home, request.run_class)):
             operator.drive(run)  # only ends it
         return None
-    if _cancel_after_return(operator, plan):
+    if _cancel_if_needless(operator, plan):
         output.say(f"Run {run} is cancelled. It has sent no failover.")
         return 0
     names = abbreviate([group["name"] for group in list_failovers(plan)])
@@ -228,28 +235,34 @@ def continue_failover(
     return drive_and_record(operator, run)
 
 
-def _cancel_after_return(operator: TerminalOperator, plan: Plan) -> bool:
-    """Offer to cancel a run that still waits for approvals, if all its primaries respond again."""
+def _cancel_if_needless(operator: TerminalOperator, plan: Plan) -> bool:
+    """Offer to cancel a run that still waits for approvals, if all its groups have a primary."""
     home, run = operator.home, plan.run_id
     with home.open() as store:
         has_begun = len(read_run(store, run).states) > 1
     reader = AzureReader(home, operator.sign_in, Terminal(home))
-    if has_begun or find_silent_primaries(reader, plan):
+    if has_begun or find_pending_groups(reader, plan):
         return False
-    news = f"{plan.root.inputs['region']} responds again, so run {run} would fail nothing over."
+    news = (
+        f"Run {run} would fail nothing over: each of its groups has a primary again, because the"
+        " old one responds, or someone has failed the group over."
+    )
     reader.reporter.notice(news)
     if not operator.agrees("Cancel that run?", unattended=False):
         return False
-    _cancel(operator, run, "the primaries respond again")
+    _cancel(operator, run, "its groups have a primary again")
     return True
 
 
 def offer_way_home(
-    operator: TerminalOperator, request: RecoverRequest, *, may_ask: bool
+    operator: TerminalOperator, request: RecoverRequest, *, may_ask: bool, is_answer: bool = False
 ) -> int | None:
     """Say which groups are still away after a lost primary, and offer those that can fail back.
 
     Return the exit code; None if nothing was offered.
+
+    Raises:
+        InputError: with `is_answer`, groups are away, and none can fail back yet.
     """
     home, reporter = operator.home, Terminal(operator.home)
     plans = list_failover_plans(home, request.run_class)
@@ -264,6 +277,9 @@ def offer_way_home(
             is_wanted = operator.agrees("Continue it?", unattended=False)
             return drive_and_record(operator, run) if is_wanted else 0
     ready = [moved.at_home for moved in away if moved.at_home]
+    if away and not ready and is_answer:
+        hint = "Run this command again when that has changed. It then offers the failback."
+        raise InputError("no outage is known, and nothing can fail back yet", hint=hint)
     if not ready:
         return None
     region = ready[0].location

@@ -52,13 +52,23 @@ def list_failovers(plan: Plan) -> list[RegionFailover]:
     return as_discovered(plan.root.discovery)["lost"]["failovers"]
 
 
-def find_silent_primaries(reader: AzureReader, plan: Plan) -> set[str]:
-    """Return the ids of the primaries that a plan declares lost, and that still don't respond."""
-    primaries = {group["members"][0]["id"] for group in list_failovers(plan)}
-    return primaries - reader.read(
-        "the lost primaries",
-        lambda azure: find_responding(azure.cloud, primaries, azure.identity.hsm_suffix),
+def find_pending_groups(reader: AzureReader, plan: Plan) -> list[str]:
+    """Return the names of a plan's groups that aren't known to have a primary again."""
+
+    async def is_pending(azure: SignedIn, group: RegionFailover) -> bool:
+        former, survivor = group["members"]
+        views, _ = await try_read(azure.cloud.sql.failover_groups([as_instance(survivor)]))
+        if any(
+            is_same_id(view.primary, survivor["id"]) and is_primary(view) for view in views or ()
+        ):
+            return False
+        return not await find_responding(azure.cloud, [former["id"]], azure.identity.hsm_suffix)
+
+    groups = list_failovers(plan)
+    states = reader.read(
+        "the lost primaries", lambda azure: each(partial(is_pending, azure), groups)
     )
+    return [group["name"] for group, state in zip(groups, states, strict=True) if state]
 
 
 def read_groups_away(

@@ -11,7 +11,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit
 from drengine.kit.revocations import read_revocations
 from drengine.present.focus import Focus
-from drengine.present.outages import StoreName, TenantOutage
+from drengine.present.outages import OutageKind, StoreName, TenantOutage
 from drengine.present.watch import LIMIT_SECONDS, TenantWatch
 from drengine.runbook.types.known_inputs import as_names
 
@@ -64,7 +64,17 @@ def turn_to_lost_primary(watch: TenantWatch | None) -> None:
         OtherOutage: that group's, which comes before what is left of a finished recovery.
     """
     outages = watch.wait(LIMIT_SECONDS) if watch else []
-    troubled = {outage.store for outage in outages if not outage.group}
+    troubled = {row.id for outage in outages if not outage.group for row in outage.consumers}
     for outage in outages:
-        if outage.group and not outage.is_elsewhere and outage.store not in troubled:
+        if outage.group and not outage.is_elsewhere and outage.consumers[0].id not in troubled:
             raise OtherOutage(outage)
+
+
+def turn_past_repair(watch: TenantWatch | None) -> None:
+    """Like `turn_to_lost_primary`, if the command's store has a repair that wasn't started.
+
+    Another consumer may lack its key on purpose, which must not keep a group from failing over.
+    """
+    outages = watch.wait(LIMIT_SECONDS) if watch and watch.focus.stores else []
+    if watch and any(row.kind is OutageKind.NO_KEY and watch.focus.covers(row) for row in outages):
+        turn_to_lost_primary(watch)
