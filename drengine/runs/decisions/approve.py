@@ -134,7 +134,23 @@ def decision_signal(home: Home, question: StepQuestion, answer: GateAnswer) -> S
     }
     if answer.break_glass:
         body["break_glass"] = True
-    return new_signal(home, question.run, answer.kind, answer.person.actor("approver"), body)
+    person = answer.person
+    if not question.state.first_record.get("approvers"):  # otherwise a key says who it is
+        person = replace(person, name=_spell_as_recorded(question, person.name))
+    return new_signal(home, question.run, answer.kind, person.actor("approver"), body)
+
+
+def _spell_as_recorded(question: StepQuestion, name: str) -> str:
+    """Return a typed name as the run has it, so that "Dora" is no second person beside "dora".
+
+    The engine compares names exactly, as it did for the journals that are stored.
+    """
+    gate = question.gate
+    actors = [*(gate.approvers if gate else ()), *(signal.actor for signal in question.view.inbox)]
+    actors.append(str(question.view.root.first_record.get("initiator") or ""))
+    names = (actor.rpartition(":")[2] for actor in actors)
+    words = name.casefold().split()
+    return next((known for known in names if known.casefold().split() == words), name.strip())
 
 
 def sign_decision(signal: Signal, asked: Asked, signer: Signer, valid_ms: int) -> Signal:

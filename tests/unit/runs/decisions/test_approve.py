@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from drengine.common.errors import GuardError, InputError
 from drengine.engine.state.records import RecordType as R
 from drengine.host.home import Home
-from drengine.runs.decisions.approve import GateAnswer, check_answer, decide, withdraw
+from drengine.runs.decisions.approve import (
+    GateAnswer,
+    check_answer,
+    decide,
+    decision_signal,
+    withdraw,
+)
 from drengine.runs.decisions.question import read_question
 from drengine.runs.decisions.submit import ActingPerson
 from drengine.runs.status.view import read_run
@@ -110,3 +118,23 @@ def test_no_key_is_opened_to_withdraw_an_approval_that_was_never_given(home, gat
             "doubts",
             open_signer,
         )
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize(
+    ("typed", "actor"),
+    [(" ADA ", "approver:ada"), ("Ines", "approver:ines"), ("Bo", "approver:Bo")],
+)
+def test_an_unsigned_name_in_another_spelling_is_the_same_person(
+    home, gated_run, is_recorded, typed, actor
+):
+    decide(home, gated_run.store, question_of(gated_run), APPROVAL, gated_run.people[0].signer)
+    if is_recorded:
+        gated_run.record_signals()
+    question = question_of(gated_run)  # ines has started the run, and ada has approved
+    unsigned = replace(
+        question.state, first_record={**question.state.first_record, "approvers": ""}
+    )
+    question.view.states[question.run] = unsigned
+    answer = replace(APPROVAL, person=ActingPerson(typed, "security-officer"))
+    assert decision_signal(home, question, answer).actor == actor
