@@ -20,9 +20,8 @@ def describe_deadline(
         text = f"Passed at {time}. Without auto-heal, inaccessible databases {_IF_LATE}."
     else:
         left = f"{(estimate.ends_ms - now_ms) // 60_000} min left"
-        earlier = " or earlier" if estimate.is_upper_bound else ""
-        text = (
-            f"Auto-heal ends at {time} ({left}){earlier}. Databases that get their key back later"
-            f" {_IF_LATE}."
-        )
+        end = f"ends at {time} ({left})"
+        if estimate.is_upper_bound:
+            end = f"ends by {time} (at most {left}), and may have ended"
+        text = f"Auto-heal {end}. Databases that get their key back later {_IF_LATE}."
     return f"{text} A cached key may allow more time." if may_be_cached else text

@@ -435,7 +435,7 @@ def list_doubts(outcome: OptionOutcome) -> list[tuple[str, Sequence[str]]]:
 
 def _describe_catch(option: RecoveryOption, *, has_rivals: bool) -> str:
     if _creates_empty_namesake(option):
-        return "until the restore, the empty HSM can take databases offline"
+        return "until the restore, the empty HSM can cause database outages"
     if option.candidate:
         return "this run didn't create that HSM"
     if option.runbook == CATCH_UP:
