@@ -71,6 +71,9 @@ def sides_are_apart(facts: JsonObject, ctx: RuleContext) -> Findings:
     # nothing. Every other case passes.
     failover, group = facts["failover"], ctx.values["group"]
     if failover["data_loss"] and failover["in_sync"] and not group.get("in_sync"):
+        if "survivor" in group:  # that run goes on without the failover, if its primary responds
+            text = f"{failover['group']} is in sync again, so it isn't forced; nothing was sent"
+            return (block("sides-apart", text, "A planned failover needs a new approval."),)
         return (
             block(
                 "sides-apart",
