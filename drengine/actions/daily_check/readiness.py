@@ -68,6 +68,7 @@ from drengine.actions.lookup.target import used_keys
 from drengine.actions.rules.catalogue import RULES
 from drengine.actions.rules.consumers import switch_after_loss_warnings
 from drengine.actions.rules.contract import Rule
+from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql import switch_checks
 from drengine.actions.sql.groups import discover_groups
 from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
@@ -520,7 +521,7 @@ class CheckReadiness(ReadAction):
         for rule in (*_STORAGE_RULES, *instance_rules, "LOCKOUT"):
             has_storage_failed = rule in _STORAGE_RULES and _has_backup_failed(ctx)
             may_be_lost = isinstance(hsm, RecordedHsm) or has_storage_failed
-            findings += await _check_rule(ctx, RULES[rule], may_be_lost=may_be_lost)
+            findings += await _check_rule(ctx, RULES[rule], groups, may_be_lost=may_be_lost)
         consumers = await check_consumers(ctx, hsms)
         findings += [
             *await access_findings(ctx, hsm, groups),
@@ -570,7 +571,9 @@ class CheckReadiness(ReadAction):
         )
 
 
-async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Findings:
+async def _check_rule(
+    ctx: StepContext, rule: Rule, groups: Iterable[PlannedGroup] = (), *, may_be_lost: bool
+) -> Findings:
     """Check a rule of a recovery against the production HSM, and return its problems as warnings.
 
     An error during the check is a finding too, unless it is transient or an error of the journal.
@@ -579,7 +582,7 @@ async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Fin
     try:
         facts = {need: await _FACTS[need].read(ctx) for need in rule.needs}
         if switch := facts.get("switch"):
-            reported = _list_reported_groups(ctx)
+            reported = _list_reported_groups(ctx, groups)
             rows = [
                 with_production_remedy(ctx.source.name, row)
                 for row in switch["instances"]
@@ -612,7 +615,7 @@ async def _check_rule(ctx: StepContext, rule: Rule, *, may_be_lost: bool) -> Fin
     return tuple(warnings)
 
 
-def _list_reported_groups(ctx: StepContext) -> set[str]:
+def _list_reported_groups(ctx: StepContext, groups: Iterable[PlannedGroup]) -> set[str]:
     """Return the names of the unreadable groups whose failed read has a finding of its own.
 
     That is so if the inventory records a failed read of one of their members.
@@ -623,7 +626,7 @@ def _list_reported_groups(ctx: StepContext) -> set[str]:
     unread_ids |= set(kept_resources(inventory))
     return {
         group["name"]
-        for group in ctx.plan["groups"]
+        for group in groups
         if "unread" in group
         and any(member["id"].lower() in unread_ids for member in group["members"])
     }
