@@ -39,6 +39,7 @@ KEY_LOST: Final = "key_lost_at"
 KEY_LOST_BY: Final = "key_lost_by"
 """The fact that replaces `KEY_LOST` while the activity log has only some of the databases."""
 
+_KEEP_RUNNING: Final = "Don't restart, scale or fail over the instances: they lose a cached key."
 _IF_LATE: Final = f"Failover groups, restore history and tags may be lost. {LEAVE_INSTANCES}"
 _ONLY_COPY: Final = (
     "If a secondary loses its cached key before it is switched, its databases can't be brought"
@@ -310,7 +311,7 @@ def _auto_heal_findings(losses: JsonObject, ctx: RuleContext) -> Findings:
         subject = "it auto-heals" if len(inaccessible) == 1 else "they auto-heal"
         text += f"; {subject} if the key is reachable by {deadline}"
         short = f"{outage}. Auto-heal may end by {utc_seconds(deadline_ms)[11:16]} UTC."
-        return (_warn_in_window(text, **evidence).in_short(f"{short} {LEAVE_INSTANCES}"),)
+        return (_warn_in_window(text, **evidence).in_short(f"{short} {_KEEP_RUNNING}"),)
     text += f"; the auto-heal deadline passed at {deadline}"
     advice = (
         "Failover groups, point-in-time restore history and tags may be lost. Restore the key at"
@@ -337,7 +338,7 @@ def _warn_past_window(text: str, **evidence: object) -> Finding:
 
 def _warn_in_window(text: str, **evidence: object) -> Finding:
     """Return the warning about databases without their key that may still auto-heal."""
-    warning = warn("T02", text, KEEP_CACHED_KEY, **evidence).in_short(f"{text}. {LEAVE_INSTANCES}")
+    warning = warn("T02", text, KEEP_CACHED_KEY, **evidence).in_short(f"{text}. {_KEEP_RUNNING}")
     return warning.with_traits(Trait.COUNTS_INACCESSIBLE)
 
 
