@@ -325,6 +325,8 @@ def name_option(situation: RecoverySituation) -> str:
     if len(situation.possible) > 1:
         return str(situation.number)
     option = situation.chosen
+    if option.runbook == FAIL_OVER and option.rebuilds:
+        return '"Rebuild and fail over"'
     return f'"{_NAMES.get(option.runbook) or _format_title(option)}"'
 
 

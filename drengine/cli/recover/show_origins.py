@@ -34,7 +34,7 @@ def describe_origins(
     backup: Any = part.discovery["backup"]
     age = _describe_age(backup.get("taken_at_ms"), situation)
     is_recorded = find_backup_origin(backup["folder"], inventory)["is_recorded"]
-    doubt = "" if is_recorded else "; no inventory lists its keys"
+    doubt = "" if is_recorded else "; no inventory lists it"
     yield "Backup", f"{backup['folder']}, taken {age}{doubt}"
     file: Any = part.inputs.get("sd_file")
     if file and not (option.candidate and option.candidate.stage.has_domain):
@@ -60,11 +60,11 @@ def _describe_domain(
         return ""  # the inventory confirms it, so only the details name it
     name = PurePath(path).name
     if name == DESCRIPTION_FILE:  # the kit's stand-in, which no user has seen
-        name = "in the custodians' file"
+        name = "The custodians' file"
     if any(domain.path != path for domain in situation.documents.domains):
         name = path  # only the folder may tell them apart
     date = minute(origin["modified_ms"]).split()[0] if origin["modified_ms"] else "date unknown"
-    return f"The security domain {name} ({date}) may not fit this backup. Ask its custodians."
+    return f"{name} ({date}) may be the wrong security domain."
 
 
 def find_restoring_part(option: RecoveryOption, plan: Plan) -> PlanPart | None:

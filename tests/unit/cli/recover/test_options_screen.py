@@ -181,7 +181,7 @@ def test_every_option_shows_what_is_always_shown(incident, option):
     )
     required = {cause: f"<{cause}>" for cause in ALWAYS_SHOWN}
     if option.rebuilds or option.runbook == CATCH_UP:  # rows of their own state these
-        required[Cause.UNCONFIRMED_DOMAIN] = "may not fit this backup"
+        required[Cause.UNCONFIRMED_DOMAIN] = "may be the wrong security domain"
         required["age"] = "1h00m before the loss"
     if option.rebuilds and option.keeps_name:
         required[Cause.EMPTY_OLD_NAME] = "the empty HSM"
@@ -307,7 +307,7 @@ def test_the_only_option_has_no_number_and_says_where_a_failover_is_forced_to(in
     planned.plan.root.discovery["lost"] = {"instances": [], "failovers": [failover]}
     screen = screen_text(render(situation, planned))
     assert "FORCES a failover of fog to mi-b in uksouth" in screen
-    assert ("Option 1" in screen, name_option(situation)) == (False, '"Fail over"')
+    assert ("Option 1" in screen, name_option(situation)) == (False, '"Rebuild and fail over"')
 
 
 def test_a_lost_instance_that_the_inventory_lacks_is_not_summed_up_with_known_databases(purged):
