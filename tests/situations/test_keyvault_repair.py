@@ -223,7 +223,7 @@ def test_a_grant_that_the_run_saw_restored_needs_a_new_approval_when_it_is_remov
 
 
 @pytest.mark.parametrize("vaults", [20, pytest.param(2000, marks=pytest.mark.situations)])
-def test_only_the_vaults_that_sql_uses_are_read_and_a_silent_one_gets_no_plan(build, vaults):
+def test_only_the_vaults_in_use_are_read_and_a_silent_one_gets_no_plan(build, vaults):
     unused = tuple(VaultSpec(f"kv--unused{number}", WEST) for number in range(vaults))
     estate = build(replace(ALONE, vaults=(*ALONE.vaults, *unused)))
     estate.suffer("vault-silent kv--we")
@@ -232,7 +232,8 @@ def test_only_the_vaults_that_sql_uses_are_read_and_a_silent_one_gets_no_plan(bu
     assert (result.returncode, [cause["kind"] for cause in causes]) == (8, ["vault-silent"])
     paths = (row["path"].lower().partition("?")[0] for row in estate.requests)
     read = {path.partition("microsoft.keyvault/vaults")[2] for path in paths if "/vaults" in path}
-    assert (read, estate.changes) == ({"/kv--we"}, [])
+    names = {path.partition("/keys")[0] for path in read}
+    assert (names, estate.changes) == ({"/kv--we"}, [])
 
 
 def kill_during_an_undelete(estate, write):
