@@ -76,9 +76,10 @@ def assert_gates_show_risks(folder: Path, test: str) -> None:
     """Check the requests in all journals below a folder. They must include the test's gates."""
     requests = list(read_requests(folder))
     hidden = [(gate, risk) for gate, body in requests for risk in list_hidden_risks(body)]
-    assert hidden == []
+    assert not hidden, hidden
     expected = {gate for gate, name in name_tests().items() if test.startswith(name)}
-    assert expected <= {gate for gate, _ in requests}
+    missing = expected - {gate for gate, _ in requests}
+    assert not missing, f"these gates did not ask: {missing}"
 
 
 def read_requests(folder: Path) -> Iterator[tuple[str, dict]]:
