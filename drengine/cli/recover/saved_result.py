@@ -38,28 +38,36 @@ def with_present(
     rows: Sequence[ResourceRow],
     outages: Sequence[TenantOutage],
     unconfirmed: set[str],
+    *,
+    is_after_run: bool = False,
 ) -> Overview:
     """Return the overview with the present state in each row that it contradicts.
 
     Parameters:
         rows: those of the overview, before they were summed up.
+        is_after_run: a run has just read them, so it knows better what ails a troubled resource.
     """
     states = dict.fromkeys(unconfirmed, (Health.UNKNOWN, "couldn't be read now"))
     for outage in reversed(outages):
         names = (resource.rpartition("/")[2].lower() for resource in outage.resource_ids)
         states |= dict.fromkeys(names, (Health.DOWN, _STATES[outage.kind]))
+    for row in rows if is_after_run else ():
+        if row.health is not Health.GOOD:
+            states.pop(row.resources[0].lower(), None)
 
     def update(row: ResourceRow) -> ResourceRow:
         health, state = states.get(row.resources[0].lower(), (row.health, row.state))
-        is_known = row.health is Health.DOWN or state == row.state
+        is_known = row.health <= Health.UNKNOWN or state == row.state
         return row if is_known else ResourceRow(row.resources, row.databases, health, state)
 
     present_rows = list(map(update, rows))
     if present_rows == list(rows):
         return overview
+    result, protection = overview.headline_parts
     return replace(
         overview,
         headline=f"earlier result: {overview.headline}",
+        headline_parts=(f"earlier result: {result}", protection),
         health=min(overview.health, *(row.health for row in present_rows)),
         counts="",
         rows=sum_up(present_rows),

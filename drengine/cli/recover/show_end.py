@@ -64,7 +64,10 @@ def show_end(
     if overview and ended.judgement:
         rows = ended.judgement.rows
         unconfirmed = set() if down.is_after_run else list_unconfirmed(rows, down.tenant)
-        saved, overview = overview, with_present(overview, rows, down.outages, unconfirmed)
+        saved, overview = (
+            overview,
+            with_present(overview, rows, down.outages, unconfirmed, is_after_run=down.is_after_run),
+        )
         is_outdated = overview is not saved
     if (verbose and not is_outdated) or overview is None:
         output.say_wrapped([*ended.verdict_lines(), *open_task_lines(view), ""])

@@ -161,3 +161,14 @@ def test_a_waiting_run_names_the_outage_that_it_does_not_end(stores, groups, nam
     report.stop_news()
 
     assert ["fog" if "fog" in line else "kv2" for line in lines] == named
+
+
+@pytest.mark.parametrize(
+    ("health", "is_after_run"), [(Health.UNKNOWN, False), (Health.AT_RISK, True)]
+)
+def test_a_result_that_already_shows_the_trouble_keeps_its_counts(health, is_after_run):
+    rows = [ResourceRow(("mi-1",), (), health, "not confirmed")]
+    result = Overview("partly recovered", health, "0 of 1 consumer has its key.", rows, {}, (), ())
+    outages = list_outages(tenant_of(disabled(ONE)))
+
+    assert with_present(result, rows, outages, set(), is_after_run=is_after_run) is result
