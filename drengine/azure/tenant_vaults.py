@@ -21,13 +21,7 @@ from drengine.azure.vaults import KeyVaults
 from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each, gather, read_subscriptions
-from drengine.estate.access.vault_reading import (
-    KEY_USE,
-    DeletedVault,
-    VaultRead,
-    VaultResource,
-    VaultRole,
-)
+from drengine.estate.access.vault_reading import DeletedVault, VaultRead, VaultResource, VaultRole
 from drengine.estate.access.vault_requests import (
     ENCRYPTION_USER,
     VAULT_ROLE_NAMES,
@@ -36,7 +30,7 @@ from drengine.estate.access.vault_requests import (
 )
 from drengine.estate.api_versions import KEY_VAULT, RESOURCES_API, ROLES_API, VAULT_KEYS_API
 from drengine.estate.azure_permissions import find_missing_actions
-from drengine.estate.azure_resources import Permission
+from drengine.estate.azure_resources import KEY_USE, Permission
 from drengine.estate.consumers.key_users import gap_text
 
 _TYPE: Final = "Microsoft.KeyVault/vaults"

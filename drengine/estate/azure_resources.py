@@ -20,6 +20,9 @@ from drengine.estate.stopped_consumers import is_stopped
 
 DELETING_STATES: Final = ("deleting", "partiallydeleted")
 
+KEY_USE: Final = ("get", "unwrapKey", "wrapKey")
+"""The key permissions that a consumer needs in an access policy."""
+
 
 @dataclass(frozen=True, slots=True)
 class HsmResource(Fact):

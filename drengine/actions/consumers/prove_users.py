@@ -19,7 +19,6 @@ from drengine.actions.consumers.find import find_predecessor_gaps, list_known_co
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import IF_REFUSED, find_remedy
 from drengine.actions.consumers.server_databases import late_heal_task, list_not_online
-from drengine.actions.consumers.server_statuses import read_server_statuses
 from drengine.actions.consumers.server_tasks import find_former_host, sql_server_tasks
 from drengine.actions.consumers.unlinked_keys import describe_unlinked_keys
 from drengine.actions.key_use.instances import SECONDARY, short_name
@@ -33,6 +32,7 @@ from drengine.actions.key_use.key_users import (
     region_gap_task,
     with_roles_of,
 )
+from drengine.actions.key_use.server_statuses import read_server_statuses
 from drengine.actions.key_use.stopped_instances import revalidate_instance_command, stopped_task
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.actions.lookup.lineage import known_lineage

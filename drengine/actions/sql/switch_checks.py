@@ -17,9 +17,9 @@ from typing import Any, Final, cast
 
 from drengine.actions.access.approved import stored_outputs
 from drengine.actions.action import FactSpec, StepContext
-from drengine.actions.consumers.server_statuses import list_down_on_servers
 from drengine.actions.hsm.grants import grant_command, missing_grants, scopes_over_role_limit
 from drengine.actions.key_use.instances import SECONDARY, as_instance, short_name
+from drengine.actions.key_use.server_statuses import list_down_on_servers
 from drengine.actions.key_use.stopped_instances import find_started
 from drengine.actions.lookup.inventory import inventory_if_any, source_region
 from drengine.actions.lookup.planned_backup import backup_taken_at

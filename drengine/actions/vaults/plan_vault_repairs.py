@@ -14,8 +14,7 @@ from drengine.estate.access.chain import AccessCause, CauseKind, Diagnosis, Gran
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.role import list_key_names
-from drengine.estate.access.vault_reading import KEY_USE
-from drengine.estate.azure_resources import Consumer
+from drengine.estate.azure_resources import KEY_USE, Consumer
 from drengine.estate.consumers.kinds import shows_identity
 
 

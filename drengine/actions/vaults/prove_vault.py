@@ -7,8 +7,8 @@ from typing import Any, Final
 from drengine.actions.access.approved import stored_outputs
 from drengine.actions.access.read_access import with_validations
 from drengine.actions.action import ReadAction, StepContext, Verified
-from drengine.actions.consumers.server_statuses import read_server_statuses
 from drengine.actions.key_use.instances import short_name
+from drengine.actions.key_use.server_statuses import read_server_statuses
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.actions.task_outputs import task_outputs

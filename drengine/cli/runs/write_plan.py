@@ -33,7 +33,6 @@ from drengine.common.times import utc_seconds
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.estate.recovery.practice_steps import CREATE_SOURCE
 from drengine.estate.signed_estate import KIT
-from drengine.evidence.facts.changes import list_planned_resources
 from drengine.host.connect import other_subscriptions
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
@@ -218,6 +217,8 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     others = other_subscriptions(plan.root.inputs, cloud.subscription)
     acted_in = [cloud.subscription, *others]
     if plan.summary.get("recovers") is False:
+        from drengine.evidence.facts.changes import list_planned_resources  # noqa: PLC0415 - slow to load
+
         acted_in += [resource.subscription for resource in list_planned_resources(plan.root)]
     subscriptions = " and ".join(dict.fromkeys(map(str.lower, acted_in)))
     say(f"Acts in   {cloud.name}, subscription {subscriptions}, as {cloud.principal}")

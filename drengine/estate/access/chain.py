@@ -9,8 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from drengine.common.text import format_names, shorten, visible
 from drengine.estate.access.reading import ConsumerAccess
-from drengine.estate.access.vault_reading import KEY_USE
-from drengine.estate.azure_resources import Consumer, Database
+from drengine.estate.azure_resources import KEY_USE, Consumer, Database
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.hsm.private_endpoints import Endpoint
 

@@ -10,8 +10,9 @@ from typing import Final
 from drengine.common.canonical_json import Fact, JsonObject, as_record
 from drengine.common.errors import AzureError
 from drengine.estate.access.key_roles import BeforeLoss, KeyRoles
-from drengine.estate.access.vault_reading import KEY_USE, VaultRead, VaultResource
+from drengine.estate.access.vault_reading import VaultRead, VaultResource
 from drengine.estate.azure_resources import (
+    KEY_USE,
     Consumer,
     Database,
     DeletedHsm,

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 from drengine.common.azure_ids import is_same_id
-
-KEY_USE: Final = ("get", "unwrapKey", "wrapKey")
-"""The key permissions that a consumer needs in an access policy."""
+from drengine.estate.azure_resources import KEY_USE
 
 
 def name_permissions(permissions: Collection[str] = KEY_USE) -> str:

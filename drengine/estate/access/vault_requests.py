@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from drengine.common.azure_ids import group_of
 from drengine.common.shell import and_then, command
-from drengine.estate.access.vault_reading import KEY_USE, DeletedVault, VaultResource
+from drengine.estate.access.vault_reading import DeletedVault, VaultResource
 from drengine.estate.api_versions import KEY_VAULT
+from drengine.estate.azure_resources import KEY_USE
 
 ENCRYPTION_USER: Final = "e147488a-f6f5-4113-8e2d-b22465e65bf6"
 CRYPTO_USER: Final = "12338af0-0e69-4776-bea7-57ae8d297424"

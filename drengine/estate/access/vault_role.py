@@ -18,8 +18,9 @@ from drengine.estate.access.key_roles import FEDERATED
 from drengine.estate.access.reading import AccessReading, ConsumerAccess, key_name
 from drengine.estate.access.reasons import SqlReport, find_report
 from drengine.estate.access.role import ONLY_MENTIONS, list_key_names
-from drengine.estate.access.vault_reading import KEY_USE, VaultRead, VaultResource, name_permissions
+from drengine.estate.access.vault_reading import VaultRead, VaultResource, name_permissions
 from drengine.estate.access.vault_requests import policy_command, role_prefix
+from drengine.estate.azure_resources import KEY_USE
 from drengine.estate.consumers.kinds import is_mention
 
 

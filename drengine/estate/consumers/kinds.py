@@ -14,9 +14,8 @@ from typing import Any, Final, cast
 
 from drengine.common import shell
 from drengine.common.azure_ids import part_of_id
-from drengine.estate.access.vault_reading import KEY_USE
 from drengine.estate.api_versions import DISKS_API, PRINTED_SQL_IDENTITY_API, SQL, STORAGE_API
-from drengine.estate.azure_resources import Consumer
+from drengine.estate.azure_resources import KEY_USE, Consumer
 from drengine.estate.inventory import ConsumerEntry
 
 AKS_CLUSTER: Final = "microsoft.containerservice/managedclusters"

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from drengine.engine.state.run import LOST_LISTENERS, StepState
 from drengine.engine.state.tasks import LISTENER, ManualTask
-from drengine.estate.recovery.earlier_tasks import read_sentence
+from drengine.estate.consumers.earlier_listeners import read_task_text
 from drengine.runbook.types.runbook import task_id
 
 DELETED_LISTENERS: Final = "deleted_listeners"
@@ -74,7 +74,7 @@ class LostListener:
     def manual_task(self) -> ManualTask:
         """The record of the task, which a step lists when it reports this listener."""
         identity = task_id(LISTENER, self.group, self.listener, self.primary, self.use_host)
-        text = read_sentence(self.task).text  # runs record the task as one sentence
+        text = read_task_text(self.task, _TEAM)
         return ManualTask(identity, _TEAM, text, kinds=(LISTENER,), resource=self.group)
 
     def to_json(self) -> dict[str, str]:

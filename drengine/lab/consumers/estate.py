@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from drengine.lab import service_documents
 from drengine.lab.blob import domain as blob
 from drengine.lab.consumers import accounts, disk_sets, key_use, services
 from drengine.lab.hsm.state import VAULT_MARK, host_of
@@ -14,7 +15,7 @@ from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
 DISKS_PER_SET: Final = 2
-STORE_KINDS: Final = (disk_sets.KIND, blob.ARM_ACCOUNTS, services.KIND)
+STORE_KINDS: Final = (disk_sets.KIND, blob.ARM_ACCOUNTS, service_documents.KIND)
 
 
 def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
@@ -22,8 +23,8 @@ def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str,
     specs_by_type = (
         (disk_sets.PROVIDER, spec.disk_encryption_sets),
         (accounts.PROVIDER, spec.storage_accounts),
-        (services.POSTGRES, spec.postgres_servers),
-        (services.LOGIC_APP, spec.logic_apps),
+        (service_documents.POSTGRES, spec.postgres_servers),
+        (service_documents.LOGIC_APP, spec.logic_apps),
     )
     consumers = []
     for kind, consumer_specs in specs_by_type:
@@ -36,12 +37,14 @@ def _list_consumers(subscription: str, spec: EstateSpec) -> list[tuple[str, str,
         arm_id = (
             f"{path}/providers/Microsoft.Sql/servers/{database.server}/databases/{database.name}"
         )
-        consumers.append((services.DATABASE, arm_id, database))
+        consumers.append((service_documents.DATABASE, arm_id, database))
     return consumers
 
 
 def _list_key_users(subscription: str, spec: EstateSpec) -> list[tuple[str, str, ConsumerSpec]]:
-    return [row for row in _list_consumers(subscription, spec) if row[0] != services.LOGIC_APP]
+    return [
+        row for row in _list_consumers(subscription, spec) if row[0] != service_documents.LOGIC_APP
+    ]
 
 
 def principal_ids(subscription: str, spec: EstateSpec) -> list[str]:
@@ -54,7 +57,7 @@ def vault_principal_ids(subscription: str, spec: EstateSpec) -> dict[str, list[s
     ids: dict[str, list[str]] = {"consumers": [], "listers": []}
     for kind, arm_id, consumer in _list_key_users(subscription, spec):
         if consumer.vault:
-            ids["listers" if kind == services.POSTGRES else "consumers"].append(
+            ids["listers" if kind == service_documents.POSTGRES else "consumers"].append(
                 key_use.principal_of(arm_id)
             )
     return ids

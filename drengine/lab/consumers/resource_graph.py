@@ -33,9 +33,10 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
+from drengine.lab import service_documents
 from drengine.lab.arm import network_api, rights, scope, vaults
 from drengine.lab.arm import resource as hsms
-from drengine.lab.consumers import accounts, disk_sets, services
+from drengine.lab.consumers import accounts, disk_sets
 from drengine.lab.hsm.network import RESOURCE
 from drengine.lab.http_messages import LabFault, Response, json_response
 from drengine.lab.service import LabCall, arm_routes, type_of
@@ -76,7 +77,7 @@ def _consumer_resources(tx: Tx) -> Iterator[dict[str, Any]]:
     """Yield the bodies of all resources that can name a key."""
     yield from disk_sets.all_sets(tx)
     yield from accounts.all_accounts(tx)
-    yield from services.all_services(tx)
+    yield from service_documents.all_services(tx)
     for kind in (sql.INSTANCES, sql.SERVERS):
         for key, doc in tx.find(kind):
             yield arm_documents.instance_body(tx, key, doc)

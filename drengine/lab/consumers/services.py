@@ -20,14 +20,11 @@ from drengine.lab.arm.attached_identities import attach_identities
 from drengine.lab.consumers import key_use
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, json_response
-from drengine.lab.service import GROUP, Lab, LabCall, arm_routes, resource, type_of
+from drengine.lab.service import GROUP, Lab, LabCall, arm_routes, type_of
+from drengine.lab.service_documents import KIND, LOGIC_APP, POSTGRES, render_service
 from drengine.lab.sql import keycalls
 from drengine.lab.store import Tx
 
-KIND: Final = "arm.key-service"
-POSTGRES: Final = "Microsoft.DBforPostgreSQL/flexibleServers"
-DATABASE: Final = "Microsoft.Sql/servers/databases"
-LOGIC_APP: Final = "Microsoft.Logic/workflows"
 _CHECK: Final = "service.check"
 _POSTGRES_HEALS_MS: Final = 3_600_000
 
@@ -48,35 +45,6 @@ def create(tx: Tx, arm_id: str, location: str, tenant: str, data_key: key_use.Do
     document["identity"] = {"type": "UserAssigned", "userAssignedIdentities": attached}
     tx.put(KIND, arm_id.lower(), {**document, "held": data_key})
     tx.schedule(_CHECK, {"id": arm_id.lower()}, tx.now_ms + 60_000)
-
-
-def all_services(tx: Tx, prefix: str = "") -> list[key_use.Doc]:
-    """Return the Resource Manager bodies of the resources whose ids begin with `prefix`."""
-    return [_render(document) for _, document in tx.find(KIND, prefix)]
-
-
-def _render(document: key_use.Doc) -> key_use.Doc:
-    identity, is_down = document["identity"] or {}, document["down_ms"] is not None
-    properties: key_use.Doc
-    if type_of(document["id"]) == LOGIC_APP:
-        key = document["names"].rpartition("/")[0]
-        actions = {
-            "read": {"type": "Http", "inputs": {"method": "GET", "uri": key}},
-            "back_up": {"type": "Http", "inputs": {"method": "POST", "uri": f"{key}/backup"}},
-        }
-        properties = {"state": "Enabled", "definition": {"actions": actions}}
-    elif type_of(document["id"]) == POSTGRES:
-        encryption = {
-            "type": "AzureKeyVault",
-            "primaryKeyURI": document["held"]["uri"],
-            "primaryUserAssignedIdentityId": min(identity.get("userAssignedIdentities") or [""]),
-        }
-        properties = {"state": "Inaccessible" if is_down else "Ready", "dataEncryption": encryption}
-    else:
-        status = "Inaccessible" if is_down else "Online"
-        properties = {"status": status, "encryptionProtector": document["held"]["uri"]}
-    location = document["location"]
-    return resource(document["id"], location=location, identity=identity, properties=properties)
 
 
 def _try_key(
@@ -121,7 +89,7 @@ def _require(call: LabCall, path: str) -> key_use.Doc:
 
 
 def _show(call: LabCall) -> Response:
-    return json_response(200, _render(_require(call, call.request.path)))
+    return json_response(200, render_service(_require(call, call.request.path)))
 
 
 def _revalidate(call: LabCall) -> Response:

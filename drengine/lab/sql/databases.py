@@ -12,8 +12,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from drengine.lab import service_documents
 from drengine.lab.azure_regions import region_key
-from drengine.lab.consumers import services
 from drengine.lab.hsm import regions
 from drengine.lab.http_messages import LabFault, Response, Unreachable, json_response
 from drengine.lab.service import Lab, LabCall, resource
@@ -56,7 +56,7 @@ def list_all(call: LabCall) -> Response:
     if state.is_server(instance_key):
         databases.append(_MASTER)
     bodies = [arm_documents.database_body(instance, database) for database in databases]
-    bodies += services.all_services(call.tx, f"{instance_key}/databases/")
+    bodies += service_documents.all_services(call.tx, f"{instance_key}/databases/")
     return json_response(200, {"value": bodies})
 
 
@@ -112,7 +112,7 @@ def list_long_term_backups(call: LabCall) -> Response:
 
 def show(call: LabCall) -> Response:
     """Handle GET of a database."""
-    for body in services.all_services(call.tx, call.request.path.lower()):
+    for body in service_documents.all_services(call.tx, call.request.path.lower()):
         if body["id"].lower() == call.request.path.lower():  # it has a key of its own
             return json_response(200, body)
     _, instance, database = requested_database(call)

@@ -8,10 +8,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from campaigns.estates import vault_truth
+from drengine.lab import service_documents
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import scope
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.consumers import key_use, services
+from drengine.lab.consumers import key_use
 from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm.state import host_of
@@ -177,7 +178,7 @@ def _server_databases(tx: Tx) -> Iterator[Database]:
     for key, doc in tx.find(sql.SERVERS):
         for _, row in sql.databases(tx, key):
             yield Database(doc["name"], row["name"], is_online=row["status"] == "Online")
-        for _, keyed in tx.find(services.KIND, f"{key}/databases/"):
+        for _, keyed in tx.find(service_documents.KIND, f"{key}/databases/"):
             yield Database(keyed["name"], keyed["name"], is_online=keyed["down_ms"] is None)
 
 

@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from campaigns.estates import vault_truth
+from drengine.lab import service_documents
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.consumers import key_use, services
+from drengine.lab.consumers import key_use
 from drengine.lab.consumers.estate import STORE_KINDS
 from drengine.lab.hsm import keystore, regions, roles
 from drengine.lab.hsm import state as stores
@@ -146,7 +147,7 @@ def read_state(tx: Tx) -> LabState:
     silent = {hsm for hsm in all_hsms if regions.serving_region(tx, stores.host_of(hsm)) is None}
     silent |= {name for name in vaults if _is_vault_silent(tx, name)}
     lost_regions = frozenset(region for region, _ in tx.find(regions.OUTAGE))
-    mentions = (doc for _, doc in tx.find(services.KIND) if "names" in doc)
+    mentions = (doc for _, doc in tx.find(service_documents.KIND) if "names" in doc)
     return LabState(
         tuple(consumers),
         tuple(groups),

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from campaigns.estates import vault_truth
 from campaigns.estates.truth import User, Version, read_truth
+from drengine.lab import service_documents
 from drengine.lab.accidents import list_consumers
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm.vaults import stored_name
-from drengine.lab.consumers import services
 from drengine.lab.hsm import keystore, network, roles, state
 from drengine.lab.http_messages import LabFault
 from drengine.lab.sql import state as sql
@@ -28,7 +28,7 @@ def read_broken_links(home: Path, now_ms: int, *, is_sql_trusted: bool) -> Broke
             user.name: frozenset(_list_broken(tx, user, is_sql_trusted=is_sql_trusted))
             for user in users
         }
-        for _, resource in tx.find(services.KIND):
+        for _, resource in tx.find(service_documents.KIND):
             if "names" in resource:
                 links[resource["name"]] = frozenset(_list_broken_of_mention(tx, resource["names"]))
     return {name: broken for name, broken in links.items() if broken}

@@ -18,11 +18,10 @@ from campaigns.estates.incidents.azure import Azure
 from campaigns.estates.incidents.estate import estate_of
 from campaigns.estates.incidents.judge import consumers
 from campaigns.estates.truth import Truth, User, versions_of
-from drengine.lab import commands
+from drengine.lab import commands, service_documents
 from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import roles as azure_roles
 from drengine.lab.blob.domain import ARM_ACCOUNTS
-from drengine.lab.consumers import services
 from drengine.lab.hsm import network, roles
 from drengine.lab.settings import Settings
 from drengine.lab.store import CallRow, Tx
@@ -63,7 +62,7 @@ class AccidentAzure(Azure):
                     tx, "Storage Blob Data Reader", self.teams.principal, account["id"]
                 )
             self._narrow_consumer_roles(tx)
-            for _, other in tx.find(services.KIND):
+            for _, other in tx.find(service_documents.KIND):
                 if other["name"] == MENTION:
                     self._names[other["identity"]["principalId"]] = MENTION
             self._layout = tx.get(*network.LAYOUT)
