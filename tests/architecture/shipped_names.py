@@ -20,6 +20,9 @@ ONLY_USE_THE_NAMES = ("actions/gate_wording/", "actions/shapes/")
 EXCEPTIONS = {
     "runbook": {
         "recover/planner/options.py": "its job is to choose one of the shipped runbooks",
+        "recover/incident/lost_primary.py": "the runbook that `recover` offers for a lost primary",
+        "cli/recover/command.py": "that runbook as a value of `recover --way`",
+        "protect/scan/group_findings.py": "suggests the runbooks that give a group a second region",
         "protect/init/roles.py": "lists the runbooks that each custom role must allow",
         "runs/decisions/standing_approval.py": "the default of `approval standing --runbook`",
         "protect/check/drive_runbook.py": "the runbook of `drengine check`",
@@ -55,6 +58,9 @@ EXCEPTIONS = {
         "evidence/facts/trace.py": "the report's sentences about what an action left behind",
         "evidence/facts/verdict.py": "finds the evidence that a restore wrote, for the RPO",
         "evidence/report/summary.py": "the report's sentences about what each action did",
+        "evidence/facts/changes.py": "finds the evidence that the switch to a vault's key wrote",
+        "evidence/report/scope.py": "finds out whether the run created its target HSM",
+        "evidence/report/story.py": "finds the steps that watched the databases",
     },
     "step": {
         "recover/whatif/forecast.py": "names the approvers of a gate that today's plan skips",
