@@ -44,12 +44,13 @@ KINDS_BY_ENDING: Final = {
         *("test-restore", "use-newest-version"),
         # Someone must take note of a loss, or decide.
         *("attach-standby", "delete-hsm", "keep-hsm", "lost-history", "missing-key-in-use"),
-        *("missing-keys", "unknown-role", "watch-hsm"),
+        *("missing-keys", "returned-access", "unknown-role", "watch-hsm"),
         # Their runs have no follow-up run.
         *("admit-services", "check-databases", "check-standby", "delete-backups", "disable-key"),
         *("failed-trial", "fill-copy", "link-key", "refresh-standby", "retire-key"),
         *("switch-to-copy", "throwaway-custodians", "unlink-key", "unlink-standby-key"),
         *("after-undelete", "confirm-key", "operator-access", "vault-endpoint", "vault-group"),
+        *("other-grant", "unproved-grant", "vault-code"),
     ),
 }
 
