@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
+from itertools import pairwise
 from pathlib import Path
 
 from drengine.cli.decisions.request_text import render_request
@@ -121,7 +122,7 @@ def list_hidden_risks(body) -> Iterator[str]:
         if said and not re.search(words, terminal, re.IGNORECASE):
             yield f"{risk}: {said[0]}"
     named = {known["id"] for known in body.get("context", {}).get("names", ())}
-    for word in pipe.split():  # a whole word, because a resource id has a subscription's id
-        principal = word.strip("().,:;")
+    for before, word in pairwise(pipe.split()):  # a resource id has a subscription's id inside
+        principal = "" if before.endswith("subscription") else word.strip("().,:;")
         if GUID.fullmatch(principal) and principal not in named and principal not in terminal:
             yield f"the unknown principal {principal}"
