@@ -232,7 +232,7 @@ def test_the_result_names_an_unmet_criterion_without_its_id(estate):
     ended = result_from_evidence(estate.store, view)
     unmet = replace(ended.facts.criteria[0], id="U1", holds=Holds.NO, statement="<statement>")
     facts = replace(ended.facts, criteria=(unmet,))
-    ended = ended._replace(facts=facts, reasons=("U1 does not hold: <statement>", "<other>"))
+    ended = ended._replace(facts=facts, reasons=(unmet.reason, "<other>"))
     first, second = read_overview(estate.store, view, ended).notes["Note"][-2:]
     assert ("U1" in first, "<statement>" in first, second) == (False, True, "<other>")
 
