@@ -12,6 +12,7 @@ import dataclasses
 import enum
 import re
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import Any
 
 _MADE_UP = re.compile(
@@ -87,7 +88,11 @@ def _members(value: Any) -> Iterable[tuple[str, Any]] | None:
     if dataclasses.is_dataclass(value):
         names = [field.name for field in dataclasses.fields(value)]
         for cls in type(value).__mro__:
-            names += [name for name, what in vars(cls).items() if isinstance(what, property)]
+            names += [
+                name
+                for name, what in vars(cls).items()
+                if isinstance(what, property | cached_property)
+            ]
         public = sorted({name for name in names if not name.startswith("_")})
         return [(name, getattr(value, name)) for name in public]
     return None
