@@ -65,7 +65,12 @@ class Finding:
     def caused_by(self, cause: Cause, short: str = "", subjects: Sequence[str] = ()) -> Finding:
         """Return a copy that records the class of this warning, and perhaps its short wording."""
         classified = replace(self, facts={**(self.facts or {}), CAUSE: str(cause)})
-        return classified.in_short(short, subjects) if short else classified
+        if not short:
+            return classified
+        # Releases up to 0.7.0, and programs that read their JSON, expect it under these names.
+        earlier = {BRIEF: short, "brief_subjects": list(subjects)} if subjects else {BRIEF: short}
+        classified = replace(classified, facts={**(classified.facts or {}), **earlier})
+        return classified.in_short(short, subjects)
 
     def in_short(self, short: str = "", subjects: Sequence[str] = ()) -> Finding:
         """Return a copy with a wording for first screens, which otherwise show the advice, too.
@@ -147,7 +152,8 @@ REMINDER: Final = "reminder"
 BRIEF: Final = "brief"
 """The fact that is empty if the operator reads the same in another line, or in a manual task.
 
-Releases up to 0.7.0 also stored short wordings in it. Some lack the risk, so none is shown.
+`caused_by` also stores its short wording here. Only `SHORT` is shown, because in the requests of
+releases up to 0.7.0 this one may lack the risk.
 """
 
 SHORT: Final = "short"
