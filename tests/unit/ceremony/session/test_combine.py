@@ -15,7 +15,7 @@ from support import domain_writer
 from drengine.ceremony.session import combine as combine_module
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.workers import spawn
-from drengine.ceremony.workers.messages import read_result, without_accept_option
+from drengine.ceremony.workers.messages import read_result
 from drengine.common.errors import (
     CeremonyError,
     DomainError,
@@ -197,7 +197,7 @@ def test_open_permissions_are_refused_until_accepted(ceremony_files):
     refusal = refused(ShareError, ceremony_files, "1.key", "2.key")
     assert "0644" in refusal.message
     assert "--accept-open-permissions" in refusal.hint
-    assert without_accept_option(refusal.hint).endswith("1.key")
+    assert refusal.hint_without_option.endswith("1.key")
     run(ceremony_files, "1.key", "2.key", accept=True)
 
 
