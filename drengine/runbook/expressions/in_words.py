@@ -68,6 +68,7 @@ _MEANINGS: Final = {
     "region.lost hit": "the HSM was {|not }in the lost region",
     "region.lost living": "{an|no} instance has survived",
     "hsm.original failovers": "{a|no} group must fail back",
+    "sqlmi.lost_primaries waiting": "{a|no} group without a primary can't fail over yet",
     "sql.find_late_groups groups": "the search found {|no }instances that the plan lacks",
     "sqlmi.groups": "{|no }SQL Managed Instances use the keys",
     "sqlmi.reseed groups": "{a|no} failover group needs reseeding",

@@ -54,7 +54,7 @@ def test_a_triage_ends_with_the_instance_and_the_server_online(lab, tmp_path):
     words = ("--hsm", "contoso--hsm", "--input", "soak=0s", "--verbose")
 
     with Recover(env, tmp_path, usual_answers([]), *words) as recover:
-        recover.expect(r"all known ones \(2\) get their key")
+        recover.expect(r"all known consumers \(2\) get their key")
         recover.expect(r"databases\s+readable\s+again:\s+shop")
         assert list_effects(lab, "sql.protector.revalidate") == []
         while recover.keep_reading():
