@@ -10,8 +10,10 @@ Actions, by what they work on:
     sql/           SQL Managed Instances: keys, TDE protectors, failover groups, databases
     consumers/     disk encryption sets, storage accounts and SQL Database servers
     sqlserver/     SQL Server on machines
-    standby/, regions/, keys/, vaults/
-                   a standby HSM; a second region; key rotation; a pair of Key Vault vaults
+    standby/, regions/, keys/
+                   a standby HSM; a second region, a lost one or a lost primary; key rotation
+    vault_repair/, vault_pair/
+                   repair access to a Key Vault vault; keep the same keys in two vaults
     follow_up/     the resources around a recovered HSM
     daily_check/, rehearsal/
                    the steps of the daily check; a temporary copy of an HSM

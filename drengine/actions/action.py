@@ -39,7 +39,7 @@ from drengine.actions.own_upload import OwnUpload
 from drengine.actions.rules.contract import Rule, RuleContext
 from drengine.actions.shapes.plan import Discovered
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import DrError, GuardError, InternalError, StepFailed
 from drengine.common.ids import RunId
@@ -271,25 +271,25 @@ class StepContext(RuleContext):
     own_upload: Callable[[], OwnUpload | None] = lambda: None
 
     @property
-    def target(self) -> NamedHsm:
+    def target(self) -> NamedKeyStore:
         """The HSM that the run creates or changes, or the vault that it repairs."""
         vault = self._vault_in_place_of_hsm
-        return vault or NamedHsm(str(self.inputs["target_hsm"]), self.where.hsm_suffix)
+        return vault or NamedKeyStore(str(self.inputs["target_hsm"]), self.where.hsm_suffix)
 
     @property
-    def target_vault(self) -> NamedHsm:
+    def target_vault(self) -> NamedKeyStore:
         """The Key Vault vault that the run repairs."""
-        return NamedHsm(str(self.inputs["target_vault"]), self.where.vault_suffix)
+        return NamedKeyStore(str(self.inputs["target_vault"]), self.where.vault_suffix)
 
     @property
-    def _vault_in_place_of_hsm(self) -> NamedHsm | None:
+    def _vault_in_place_of_hsm(self) -> NamedKeyStore | None:
         has_only_vault = "target_vault" in self.inputs and "target_hsm" not in self.inputs
         return self.target_vault if has_only_vault else None
 
     @property
-    def source(self) -> NamedHsm:
+    def source(self) -> NamedKeyStore:
         """The HSM whose keys are recovered or copied."""
-        return NamedHsm(str(self.inputs["source_hsm"]), self.where.hsm_suffix)
+        return NamedKeyStore(str(self.inputs["source_hsm"]), self.where.hsm_suffix)
 
 
 @dataclass(frozen=True, slots=True)

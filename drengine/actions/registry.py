@@ -89,15 +89,8 @@ from drengine.actions.sql import (
 from drengine.actions.sqlserver import repoint, server_list
 from drengine.actions.standby import attach, catch_up, mark, refresh
 from drengine.actions.standby import compare as compare_standbys
-from drengine.actions.vaults import (
-    await_vault,
-    diagnose_vault,
-    prove_vault,
-    repair_vault,
-    vault_keys,
-    vault_links,
-    vault_pair,
-)
+from drengine.actions.vault_pair import find_pair, vault_keys, vault_links
+from drengine.actions.vault_repair import await_vault, diagnose_vault, prove_vault, repair_vault
 from drengine.engine.state.first_record import ToolFacts
 from drengine.runbook.types.catalogue import Catalogue, Needs
 from drengine.runbook.types.rule_names import RULE_NAMES
@@ -181,7 +174,7 @@ MODULES: Final = (
     refresh,
     vault_keys,
     vault_links,
-    vault_pair,
+    find_pair,
     diagnose_vault,
     repair_vault,
     await_vault,

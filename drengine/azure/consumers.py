@@ -607,7 +607,7 @@ def _parse_slot_identity(doc: Mapping[str, Any], use: KeyUse, slot: KeySlot) -> 
 def _values_at(value: object, path: str) -> list[Any]:
     """Return the values at a dotted path, in any letter case, and through each entry of a list."""
     if isinstance(value, list):
-        return [found for entry in value for found in _values_at(entry, path)]
+        return [member for entry in value for member in _values_at(entry, path)]
     name, _, rest = path.partition(".")
     members = value.items() if isinstance(value, dict) else ()
     values = [member for key, member in members if key.lower() == name.lower() and member]

@@ -570,7 +570,8 @@ def _access_hint(error: NotAuthorized, flight: Flight) -> str:
             "Its firewall refuses this machine, so no role would help. Try again from a network"
             " that it admits. An HSM that a run creates admits the input operator_addresses"
         )
-    if failure is Failure.ROLE and (refused_read := _REFUSED_READ.search(quotation)):
+    refused_read = _REFUSED_READ.search(quotation)
+    if refused_read and failure is Failure.ROLE:
         return (
             f"The permission {refused_read[1]} is missing on {refused_read[2]}. The role Reader"
             f" on the subscription has it; {_GRANT}"

@@ -5,7 +5,7 @@ rows and tables, `output` prints, and `asking` prompts.
 
     recover/     recover; `answers` asks for gates and the security domain if there is no kit
     kit/         init, join, people
-    check/       check, recovery-plan
+    check/       scan, check, recovery-plan
     runs/        plan, run, resume, status, journal
     decisions/   approve, deliver, pause, cancel, skip, note
     custodians/  the prompts of a ceremony, which approve and ceremony share

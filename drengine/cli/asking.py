@@ -45,7 +45,7 @@ def open_question(prompt: str) -> Iterator[None]:
         _open_prompts.remove(prompt)
 
 
-def undisturbed() -> AbstractContextManager[object]:
+def reserve_screen() -> AbstractContextManager[object]:
     """Make `say_above_question` wait until the block ends, as while a secret is typed."""
     return _SCREEN
 
@@ -87,7 +87,7 @@ def ask_text(question: str, default: str | None = None) -> str:
 
 def ask_hidden(question: str, default: str | None = None) -> str:
     """Return a secret exactly as it is typed, without showing it."""
-    with undisturbed():
+    with reserve_screen():
         return str(click.prompt(question, default, hide_input=True, show_default=False, err=True))
 
 
@@ -100,7 +100,7 @@ def ask_line(question: str, default: str | None = "") -> str:
 def ask_yes(question: str, *, default: bool | None = False, abort: bool = False) -> bool:
     """Ask a yes-or-no question. Without a default, Enter asks again. With `abort`, no exits."""
     _begin_decision()
-    with undisturbed():
+    with reserve_screen():
         return click.confirm(question, default=default, abort=abort, err=True)
 
 

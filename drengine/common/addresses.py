@@ -41,24 +41,24 @@ _BACKUP_FOLDER: Final = re.compile(r"mhsm-[A-Za-z0-9-]+-[0-9]{14,17}$")
 
 
 @dataclass(frozen=True, slots=True)
-class NamedHsm:
-    """An HSM's name, and the DNS suffix of Managed HSMs in its cloud."""
+class NamedKeyStore:
+    """The name of an HSM or a vault, and the DNS suffix of that service in its cloud."""
 
     name: str
     suffix: str
 
     @property
     def host(self) -> str:
-        """The host name of the HSM's data plane."""
+        """The host name of its data plane."""
         return f"{self.name.lower()}.{self.suffix}"
 
     @property
     def uri(self) -> str:
-        """The URI of the HSM's data plane, with a trailing slash."""
+        """The URI of its data plane, with a trailing slash."""
         return f"https://{self.host}/"
 
     def holds(self, uri: str) -> bool:
-        """Whether a key's URI is on this HSM, under its own host name or a regional one.
+        """Whether a key's URI is on this key store, under its own host name or a regional one.
 
         Source: the error of `az sql mi tde-key set` for a wrong key, which gives the example
         REGION.HSM.managedhsm.azure.net.

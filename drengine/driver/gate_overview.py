@@ -100,7 +100,8 @@ def gate_overview(
         overview["missing_keys"] = describe_missing_keys(summary)
     if plan.is_planned_change:
         overview["is_planned_change"] = True
-    if last_success and (checked := _find_failover_check(last_success)):
+    checked = _find_failover_check(last_success) if last_success else None
+    if checked:
         overview["checked"] = checked
     return overview
 

@@ -18,7 +18,7 @@ from drengine.actions.action import ProbeResult, StepContext
 from drengine.actions.lookup.target import has_changed_host
 from drengine.actions.planned_work import WorkState, read_repairs, read_step_work
 from drengine.actions.sql.restore_access import list_step_consumers
-from drengine.actions.vaults.repair_vault import list_intact_grants
+from drengine.actions.vault_repair.repair_vault import list_intact_grants
 from drengine.common.canonical_json import as_record
 from drengine.common.errors import JournalError
 from drengine.common.gather import each

@@ -50,7 +50,7 @@ _REQUEST_ID_OR_TIME: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Todo:
+class CheckFinding:
     """A finding of a readiness check, with what to do about it.
 
     Attributes:
@@ -123,7 +123,7 @@ def remove_request_ids(text: str) -> str:
 
 
 def as_stored(record: Any) -> dict[str, Any]:
-    """Return a dataclass as JSON, without `Todo.about`: earlier releases refuse that member."""
+    """Return a dataclass as JSON, without `CheckFinding.about`, which earlier releases refuse."""
 
     def without_about(members: Iterable[tuple[str, Any]]) -> dict[str, Any]:
         return {name: value for name, value in members if name != "about"}
@@ -132,7 +132,7 @@ def as_stored(record: Any) -> dict[str, Any]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Acceptable(Todo):
+class Acceptable(CheckFinding):
     """A finding that may be accepted instead of repaired.
 
     Attributes:
@@ -160,7 +160,7 @@ class Acceptable(Todo):
 
     def to_json(self) -> dict[str, Any]:
         """Return the finding as a JSON object."""
-        return {**Todo.to_json(self), "id": self.id}
+        return {**CheckFinding.to_json(self), "id": self.id}
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,19 +181,19 @@ class Recommendation:
 class FindingGroup:
     """The findings of one cause, those that would stop a recovery first."""
 
-    findings: tuple[Todo, ...]
+    findings: tuple[CheckFinding, ...]
 
-    def by_remedy(self) -> dict[str, list[Todo]]:
+    def by_remedy(self) -> dict[str, list[CheckFinding]]:
         """Return each remedy once, with the findings that it corrects."""
-        remedies: dict[str, list[Todo]] = {}
+        remedies: dict[str, list[CheckFinding]] = {}
         for finding in self.findings:
             remedies.setdefault(finding.advice, []).append(finding)
         return remedies
 
 
 def find_unanswered_reads(
-    findings: Sequence[Todo], subjects: Mapping[str, str] = MappingProxyType({})
-) -> list[Todo]:
+    findings: Sequence[CheckFinding], subjects: Mapping[str, str] = MappingProxyType({})
+) -> list[CheckFinding]:
     """Return the warnings that only say that Azure didn't answer, after a region's failover.
 
     The list is empty unless the findings show both a recovery and a region that is or was down.
@@ -202,10 +202,10 @@ def find_unanswered_reads(
         subjects: those of the check that has made the findings.
     """
 
-    def is_silent(todo: Todo) -> bool:
+    def is_silent(todo: CheckFinding) -> bool:
         return bool(_HSM_ID.fullmatch(subjects.get(todo.message, "")))
 
-    def is_unanswered(todo: Todo) -> bool:
+    def is_unanswered(todo: CheckFinding) -> bool:
         is_outage = _UNANSWERED.search(subjects.get(todo.message, ""))
         return bool(is_outage) or is_silent(todo) or reports_outage(todo.message)
 
@@ -216,10 +216,10 @@ def find_unanswered_reads(
     return list(filter(is_unanswered, warnings))
 
 
-def group_findings(findings: Iterable[Todo]) -> list[FindingGroup]:
+def group_findings(findings: Iterable[CheckFinding]) -> list[FindingGroup]:
     """Group findings by cause, the most severe first. A cause is a rule, or a shared remedy."""
     rule_of_remedy: dict[str, str] = {}
-    by_rule: dict[str, list[Todo]] = {}
+    by_rule: dict[str, list[CheckFinding]] = {}
     for finding in sorted(findings, key=lambda finding: not finding.stops):
         rule = GAP if finding.is_gap else finding.rule
         if finding.advice:

@@ -2,7 +2,7 @@
 
 Releases up to 0.6.0 identified a finding by its sentence, in results and in signed acceptances. The
 patterns here must keep matching those releases' words, whatever the findings say today. Each
-template gives what the finding's producer now passes as `Todo.about`.
+template gives what the finding's producer now passes as `CheckFinding.about`.
 
 A sentence without a pattern matches only itself. So before you reword such a finding, or an
 obstacle that a finding `if-LOSS` quotes, add a row for its released wording.

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from drengine.common.times import DAY_MS, utc_seconds
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 
 WARN_BEFORE_MS: Final = 30 * DAY_MS
 
@@ -55,7 +55,9 @@ class KnownDate(NamedTuple):
         return self.end_ms - now_ms <= warn_before_ms
 
 
-def date_warnings(dates: Iterable[KnownDate], now_ms: int, warn_before_ms: int) -> Iterator[Todo]:
+def date_warnings(
+    dates: Iterable[KnownDate], now_ms: int, warn_before_ms: int
+) -> Iterator[CheckFinding]:
     """Yield a warning for each date that needs one, the earliest first."""
     for date in sorted(dates, key=lambda date: date.end_ms):
         if date.needs_warning(now_ms, warn_before_ms):
@@ -64,4 +66,4 @@ def date_warnings(dates: Iterable[KnownDate], now_ms: int, warn_before_ms: int) 
             day = utc_seconds(date.end_ms)[:10]
             text = f"{wording.format(date.subject)} on {day}"
             about = f"{date.subject} {day} {'passed' if has_passed else 'upcoming'}"
-            yield Todo(date.kind.rule, text, date.advice, about=about)
+            yield CheckFinding(date.kind.rule, text, date.advice, about=about)

@@ -123,6 +123,16 @@ def set_keys_aside(home: Home) -> None:
             path.rename(path.with_name(f"old-{now_ms}-{path.name}"))
 
 
+def list_earlier_identities(home: Home, name: str) -> list[Identity]:
+    """Return a person with each key that `set_keys_aside` has kept."""
+    key_files = own_folder(home).glob(f"old-*-{default_key_file(home).name}")
+    return [
+        Identity(name, "p256", str(path), read_text(path.with_suffix(PUBLIC_SUFFIX), "your key"))
+        for path in key_files
+        if path.with_suffix(PUBLIC_SUFFIX).exists()
+    ]
+
+
 def valid_name(typed: str) -> str:
     """Return a typed name without surrounding whitespace.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Final
 
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.spoken_code import compare_words
-from drengine.ceremony.register.readiness import judge_readiness
+from drengine.ceremony.register.readiness import SAME_PERSON, judge_readiness
 from drengine.ceremony.register.store import read_register
 from drengine.common.errors import GuardError, InputFileError
 from drengine.common.files import require_new
@@ -106,7 +107,8 @@ def uncounted_custodians(kit: Kit) -> dict[str, str] | None:
 
 def describe_standing(standing: str) -> str:
     """Return a value of `uncounted_custodians` as a screen shows it."""
-    return "proof of key overdue" if standing == "overdue" else standing
+    texts = {"overdue": "proof of key overdue", SAME_PERSON: "holds more than one key share"}
+    return texts.get(standing, standing)
 
 
 def pending_join_requests(kit: Kit) -> list[JoinRequest]:
@@ -260,10 +262,12 @@ def outdated_proposals(kit: Kit) -> list[VersionProposal]:
 
 
 def enrolment_advice(content: Content) -> Iterator[str]:
-    """Yield whether enough custodians are enrolled, unless all of them are."""
+    """Yield whether enough custodians are enrolled, unless each share has its own."""
     shares = content.domain["custodians"]
     enrolled_count = len(changes.share_holders(content.people, content.domain))
-    if enrolled_count < len(shares):
+    if warnings := warn_of_several_shares(content):
+        yield from warnings
+    elif enrolled_count < len(shares):
         needed = content.domain["required"]
         text = (
             f"{enrolled_count} of {len(shares)} custodians are enrolled; a rebuild needs {needed}"
@@ -275,6 +279,19 @@ def enrolment_advice(content: Content) -> Iterator[str]:
         else:
             text += ", so there are enough"
         yield text
+
+
+def warn_of_several_shares(content: Content) -> list[str]:
+    """Return a warning for each custodian who holds more than one share of the security domain."""
+    holders = changes.share_holders(content.people, content.domain)
+    counts = Counter(holder.name for holder in holders)
+    return [
+        f"{name} holds {count} key shares, and {content.domain['required']} open the security"
+        " domain. That weakens the quorum, so no ceremony starts until each share has its own"
+        " custodian"
+        for name, count in counts.items()
+        if count > 1
+    ]
 
 
 def safety_advice(content: Content) -> Iterator[str]:

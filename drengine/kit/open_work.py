@@ -18,7 +18,7 @@ from drengine.common.shell import command
 from drengine.common.times import instant_ms
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.access.revocations import RevokedAccess
-from drengine.estate.check_findings import PROTECTION, Todo, as_stored
+from drengine.estate.check_findings import PROTECTION, CheckFinding, as_stored
 from drengine.estate.complete_inventory import without_gone
 from drengine.estate.differences.check_snapshot import Loss
 from drengine.estate.differences.handover import with_served_before
@@ -260,7 +260,7 @@ def lost_journal_id(run: str) -> str:
     return f"journal-{run}"
 
 
-def protection_findings(outcome: RunOutcome) -> tuple[Todo, ...]:
+def protection_findings(outcome: RunOutcome) -> tuple[CheckFinding, ...]:
     """Return the findings for a recovery that `OpenWork.unprotected_recoveries` has returned.
 
     If the outcome doesn't show what is missing, that itself is the finding.
@@ -270,7 +270,7 @@ def protection_findings(outcome: RunOutcome) -> tuple[Todo, ...]:
         " result"
     )
     follow_up_command = protect_command(RunId(outcome.recovery), RunClass.INCIDENT)
-    return outcome.unprotected or (Todo(PROTECTION, text, follow_up_command),)
+    return outcome.unprotected or (CheckFinding(PROTECTION, text, follow_up_command),)
 
 
 def previous_inventory(kit: Kit, hsm: str) -> Inventory:

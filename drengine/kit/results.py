@@ -7,7 +7,7 @@ from typing import Final
 
 from drengine.common.ids import RunId
 from drengine.common.text import one_line
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.recovery.unpurged_hsm import UnpurgedHsm
 from drengine.kit.format.hsm_succession import changed_ms
 from drengine.kit.format.records import CHECKS, KitRecord
@@ -42,7 +42,7 @@ class RunOutcome:
     open_ms: int = 0
     practised_ms: int = 0
     is_recovery: bool = False
-    unprotected: tuple[Todo, ...] | None = None
+    unprotected: tuple[CheckFinding, ...] | None = None
     copy: UnpurgedHsm | None = None
     inventory: str = ""
     recovery: str = ""
@@ -69,7 +69,7 @@ class RunOutcome:
         unprotected = doc["unprotected"]
         outcome = replace(cls(**doc), hsms=tuple(doc["hsms"]), covers=tuple(doc["covers"]))
         if unprotected is not None:
-            unprotected = tuple(Todo(**finding) for finding in unprotected)
+            unprotected = tuple(CheckFinding(**finding) for finding in unprotected)
         copy = UnpurgedHsm(**doc["copy"]) if doc["copy"] else None
         return replace(outcome, unprotected=unprotected, copy=copy)
 

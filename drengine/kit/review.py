@@ -13,15 +13,17 @@ from drengine.host.runbooks.library import find_shipped
 from drengine.kit.format.chain import Chain, versions_since
 from drengine.kit.format.changes import describe_changes, why_outdated
 from drengine.kit.format.version import Content, Version
+from drengine.kit.manage_people import warn_of_several_shares
 
 
 def changes_to_sign(before: Content, after: Content) -> list[str]:
-    """Return every difference between two versions, and the changed lines of each runbook."""
+    """Return every difference between two versions, each runbook's diff, and any new warning."""
     lines = describe_changes(before, after)
     for name, text in after.runbooks.items():
         if text != before.runbooks.get(name):
             lines += _runbook_changes(name, before.runbooks.get(name), text)
-    return lines
+    known = warn_of_several_shares(before)
+    return lines + [f"⚠ {text}." for text in warn_of_several_shares(after) if text not in known]
 
 
 def new_cards_advice(chain: Chain, before: Version) -> Iterator[str]:

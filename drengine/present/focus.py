@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from drengine.present.outages import StoreName, TenantOutage, list_outages
+from drengine.present.outages import KeyStoreName, TenantOutage, list_outages
 from drengine.present.reading import TenantReading, list_further_keys
 
 
@@ -21,10 +21,10 @@ class Focus:
         written_off: the lower-case names of the instances that were declared lost.
     """
 
-    stores: frozenset[StoreName] = frozenset()
+    stores: frozenset[KeyStoreName] = frozenset()
     groups: frozenset[str] = frozenset()
-    busy: frozenset[StoreName] = frozenset()
-    named: frozenset[StoreName] = frozenset()
+    busy: frozenset[KeyStoreName] = frozenset()
+    named: frozenset[KeyStoreName] = frozenset()
     revoked: frozenset[str] = frozenset()
     written_off: frozenset[str] = frozenset()
 
@@ -51,12 +51,12 @@ class Focus:
         return sorted(map(mark, outages), key=lambda outage: outage.is_elsewhere)
 
 
-def _find_resources(tenant: TenantReading, stores: frozenset[StoreName]) -> set[str]:
+def _find_resources(tenant: TenantReading, stores: frozenset[KeyStoreName]) -> set[str]:
     """Return the lower-case ids of the consumers of some stores, and of their failover partners."""
     ids = set()
     for user in tenant.users:
         uris = (user.consumer.key_uri, *list_further_keys(user, tenant.where))
-        if any(StoreName.of_key(uri, tenant) in stores for uri in uris):
+        if any(KeyStoreName.of_key(uri, tenant) in stores for uri in uris):
             ids.add(user.consumer.id.lower())
     for group in tenant.groups:
         members = {group.primary.lower(), group.secondary.lower()}

@@ -17,7 +17,7 @@ from drengine.estate.consumers.auto_heal import earliest_deadline_ms
 from drengine.estate.consumers.database_status import is_inaccessible, list_lacking_key
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SQL_SERVER
 from drengine.estate.recovery.rows import abbreviate
-from drengine.present.reading import StoreReading, TenantReading, store_of
+from drengine.present.reading import KeyStoreReading, TenantReading, store_of
 
 
 class OutageKind(StrEnum):
@@ -29,14 +29,14 @@ class OutageKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class StoreName:
+class KeyStoreName:
     """An HSM or a vault, by its name in lower case. The name is empty if Azure shows no key."""
 
     name: str = ""
     is_vault: bool = False
 
     @classmethod
-    def of_key(cls, uri: str, tenant: TenantReading) -> StoreName:
+    def of_key(cls, uri: str, tenant: TenantReading) -> KeyStoreName:
         """Return the store of a key."""
         store = store_of(uri, tenant.where)
         return cls(store.name, store.suffix == tenant.where.vault_suffix) if store else cls()
@@ -68,7 +68,7 @@ class TenantOutage:
     """
 
     kind: OutageKind
-    store: StoreName
+    store: KeyStoreName
     consumers: tuple[Consumer, ...]
     inaccessible: Mapping[str, int] = field(default_factory=dict)
     deadline_ms: int | None = None
@@ -160,9 +160,9 @@ def _list_store_outages(tenant: TenantReading, revoked: Collection[str]) -> Iter
             yield replace(outage, deadline_ms=_find_deadline_ms(tenant, outage))
 
 
-def _find_affected(tenant: TenantReading) -> dict[StoreName, dict[str, int]]:
+def _find_affected(tenant: TenantReading) -> dict[KeyStoreName, dict[str, int]]:
     """Return store -> the id of each consumer without its key -> its inaccessible databases."""
-    affected: dict[StoreName, dict[str, int]] = {}
+    affected: dict[KeyStoreName, dict[str, int]] = {}
     for store in tenant.stores:
         for chain in store.diagnosis.affected:
             databases = affected.setdefault(name_of(store), {})
@@ -172,17 +172,17 @@ def _find_affected(tenant: TenantReading) -> dict[StoreName, dict[str, int]]:
     for user in tenant.users:
         lacking = list_lacking_key(row for row in user.databases if is_inaccessible(row.status))
         if lacking and user.consumer.id not in explained:
-            name = StoreName.of_key(lacking[0].reason_key or user.consumer.key_uri, tenant)
+            name = KeyStoreName.of_key(lacking[0].reason_key or user.consumer.key_uri, tenant)
             affected.setdefault(name, {})[user.consumer.id] = len(lacking)
     return affected
 
 
-def name_of(store: StoreReading) -> StoreName:
+def name_of(store: KeyStoreReading) -> KeyStoreName:
     """Return the name of a store that was read."""
-    return StoreName(store.name, store.in_use.vault is not None)
+    return KeyStoreName(store.name, store.in_use.vault is not None)
 
 
-def _is_silent(store: StoreReading) -> bool:
+def _is_silent(store: KeyStoreReading) -> bool:
     """Whether a store doesn't respond, and this machine's network isn't the likely reason."""
     reading = store.in_use
     if any(cause.kind is CauseKind.VAULT_SILENT for cause in store.diagnosis.causes):
@@ -216,7 +216,7 @@ def _list_lost_primaries(tenant: TenantReading) -> Iterator[TenantOutage]:
     for group in tenant.groups:
         secondary = consumers.get(group.secondary.lower())
         if secondary and group.primary.lower() in tenant.silent_primaries:
-            store = StoreName.of_key(secondary.key_uri, tenant)
+            store = KeyStoreName.of_key(secondary.key_uri, tenant)
             yield TenantOutage(OutageKind.NO_PRIMARY, store, (secondary,), group=group)
 
 
@@ -243,7 +243,7 @@ def list_unread(tenant: TenantReading) -> list[str]:
         names += [access.resource.name for access in reading.consumers if access.unread]
         roles_unread = reading.vault.roles_unread if reading.vault else reading.roles.unread
         has_gap = reading.store is None or roles_unread or any(map(_is_gap, reading.keys))
-        if has_gap and reading.consumers and not reading.is_hsm_lost:
+        if has_gap and reading.consumers and not reading.is_key_store_lost:
             names.append(store.name)
         elif not has_gap:
             names += [

@@ -14,10 +14,10 @@ from typing import Final, TypeVar
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations
 from drengine.actions.access.read_hsm import read_keys, read_roles
 from drengine.actions.key_use.key_users import find_users, is_outage
-from drengine.actions.vaults.manager_keys import list_versions, with_manager_keys
-from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers
+from drengine.actions.vault_repair.manager_keys import list_versions, with_manager_keys
+from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, part_of_id, region_key, subscription_of
 from drengine.common.canonical_json import digest
 from drengine.common.errors import AzureError, Throttled
@@ -52,8 +52,8 @@ from drengine.estate.differences.serving import Replication, judge_replication
 from drengine.estate.hsm.settings import DiagnosticSetting
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.present.reading import (
+    KeyStoreReading,
     KeyUser,
-    StoreReading,
     TenantReading,
     VaultPair,
     find_pairs,
@@ -137,7 +137,7 @@ class TenantReader:
         named = self._list_named_stores(pairs)
         users = [user for user in users if not named or named & self._stores_of(user)]
         users = await self._each("Reading databases", self._with_databases, users)
-        users_by_store: dict[NamedHsm, list[KeyUser]] = {store: [] for store in named}
+        users_by_store: dict[NamedKeyStore, list[KeyUser]] = {store: [] for store in named}
         for user in users:
             for store in self._stores_of(user):
                 if not named or store in named:
@@ -286,20 +286,20 @@ class TenantReader:
         databases = await self.cloud.consumers.databases(server.id)
         return KeyUser(replace(server, key_uri=protector.uri), tuple(rows), tuple(databases))
 
-    def _stores_of(self, user: KeyUser) -> set[NamedHsm]:
+    def _stores_of(self, user: KeyUser) -> set[NamedKeyStore]:
         uris = (user.consumer.key_uri, *list_further_keys(user, self.where))
         return {store for store in (store_of(uri, self.where) for uri in uris) if store}
 
-    def _list_named_stores(self, pairs: Sequence[VaultPair]) -> set[NamedHsm]:
+    def _list_named_stores(self, pairs: Sequence[VaultPair]) -> set[NamedKeyStore]:
         """Return the stores to which the scan is limited. A vault is read with its pair."""
         if vault := self.scope.vault:
             paired = {name for pair in pairs if vault in pair.vaults for name in pair.vaults}
-            return {NamedHsm(name, self.where.vault_suffix) for name in (vault, *paired)}
-        return {NamedHsm(self.scope.hsm, self.where.hsm_suffix)} if self.scope.hsm else set()
+            return {NamedKeyStore(name, self.where.vault_suffix) for name in (vault, *paired)}
+        return {NamedKeyStore(self.scope.hsm, self.where.hsm_suffix)} if self.scope.hsm else set()
 
     async def _read_stores(
-        self, users_by_store: Mapping[NamedHsm, Sequence[KeyUser]], search: KeyUsers
-    ) -> list[StoreReading]:
+        self, users_by_store: Mapping[NamedKeyStore, Sequence[KeyUser]], search: KeyUsers
+    ) -> list[KeyStoreReading]:
         stores = sorted(users_by_store, key=lambda store: store.host)
         vaults = {store for store in stores if store.suffix == self.where.vault_suffix}
         traces = await self._trace_hsms([store.name for store in stores if store not in vaults])
@@ -315,7 +315,7 @@ class TenantReader:
         )
         non_groups = {*search.principals, self.where.principal.lower()}
 
-        async def read(store: NamedHsm) -> StoreReading:
+        async def read(store: NamedKeyStore) -> KeyStoreReading:
             users = users_by_store[store]
             if store in vaults:
                 ids = {user.consumer.id for user in users}
@@ -342,13 +342,13 @@ class TenantReader:
             if self.scope.validates:
                 in_use = await with_validations(self.cloud, in_use)
             if self.scope.only_outages:
-                return StoreReading(in_use, replace(in_use, consumers=(), keys=()))
+                return KeyStoreReading(in_use, replace(in_use, consumers=(), keys=()))
             linked, is_locked, has_audit_log = await gather(
                 self._read_linked(store, in_use, users),
                 self._is_locked(in_use),
                 self._has_audit_log(in_use),
             )
-            return StoreReading(in_use, linked, is_locked, has_audit_log)
+            return KeyStoreReading(in_use, linked, is_locked, has_audit_log)
 
         return await self._each("Reading HSMs and vaults", read, stores, _STORES_AT_ONCE)
 
@@ -379,7 +379,7 @@ class TenantReader:
         return traces
 
     async def _read_linked(
-        self, store: NamedHsm, in_use: AccessReading, users: Sequence[KeyUser]
+        self, store: NamedKeyStore, in_use: AccessReading, users: Sequence[KeyUser]
     ) -> AccessReading:
         """Return a reading in which each further key is the key of a consumer of its own."""
         chains = []
@@ -392,7 +392,7 @@ class TenantReader:
                 if store.holds(uri)
             ]
         linked = replace(in_use, consumers=tuple(chains), keys=())
-        if not chains or in_use.is_hsm_lost or (in_use.is_shut_out and not in_use.vault):
+        if not chains or in_use.is_key_store_lost or (in_use.is_shut_out and not in_use.vault):
             return linked
         uris = [access.key_in_use for access in chains]
         if in_use.is_shut_out:  # asking again would only repeat the refusal, or the wait
@@ -441,7 +441,7 @@ class TenantReader:
             )
         return None
 
-    async def _with_versions(self, stores: Sequence[StoreReading], pair: VaultPair) -> VaultPair:
+    async def _with_versions(self, stores: Sequence[KeyStoreReading], pair: VaultPair) -> VaultPair:
         """Read, in both vaults, each key that the pair's consumers have linked from either."""
         readings = [store.in_use for store in stores if store.name in pair.vaults]
         vaults = [(reading, reading.vault.live) for reading in readings if reading.vault]
@@ -450,7 +450,7 @@ class TenantReader:
             key_name(uri).lower()
             for uri in uris
             if any(
-                store_of(uri, self.where) == NamedHsm(name, self.where.vault_suffix)
+                store_of(uri, self.where) == NamedKeyStore(name, self.where.vault_suffix)
                 for name in pair.vaults
             )
         }
@@ -462,9 +462,9 @@ class TenantReader:
             for name in sorted(names):
                 listed = await self._list_versions(reading, vault, name, pair)
                 if isinstance(listed, Unread):
-                    unread[reading.hsm_name] = listed
+                    unread[reading.key_store_name] = listed
                 else:
-                    versions[reading.hsm_name, name] = listed
+                    versions[reading.key_store_name, name] = listed
         return replace(pair, versions=versions, keys=tuple(sorted(names)), unread=unread)
 
     async def _list_versions(

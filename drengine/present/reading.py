@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from urllib.parse import urlsplit
 
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import is_same_uri
 from drengine.common.errors import AzureError
 from drengine.estate.access.chain import Diagnosis
@@ -42,7 +42,7 @@ class KeyUser:
 
 
 @dataclass(frozen=True)
-class StoreReading:
+class KeyStoreReading:
     """An HSM or a vault.
 
     Attributes:
@@ -59,7 +59,7 @@ class StoreReading:
     @property
     def name(self) -> str:
         """Its name, in lower case."""
-        return self.in_use.hsm_name
+        return self.in_use.key_store_name
 
     @cached_property
     def diagnosis(self) -> Diagnosis:
@@ -105,7 +105,7 @@ class TenantReading:
     read_ms: int
     subscriptions: int = 0
     users: tuple[KeyUser, ...] = ()
-    stores: tuple[StoreReading, ...] = ()
+    stores: tuple[KeyStoreReading, ...] = ()
     groups: tuple[FailoverGroup, ...] = ()
     pairs: tuple[VaultPair, ...] = ()
     rows: Mapping[str, Sequence[InstanceKey]] = field(default_factory=dict)
@@ -118,13 +118,13 @@ class TenantReading:
     former: frozenset[str] = frozenset()
 
 
-def store_of(uri: str, where: CloudIdentity) -> NamedHsm | None:
+def store_of(uri: str, where: CloudIdentity) -> NamedKeyStore | None:
     """Return the HSM or vault of a key; None if the URI names no key, as that of a secret."""
     for suffix in (where.hsm_suffix, where.vault_suffix):
         if is_on_host(uri, suffix) and key_and_version(uri)[0]:
             # An HSM's host may begin with a region.
             labels = (urlsplit(uri).hostname or "").removesuffix(f".{suffix}")
-            return NamedHsm(labels.rpartition(".")[2], suffix)
+            return NamedKeyStore(labels.rpartition(".")[2], suffix)
     return None
 
 

@@ -23,7 +23,7 @@ from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.present.focus import Focus
-from drengine.present.outages import StoreName, TenantOutage
+from drengine.present.outages import KeyStoreName, TenantOutage
 from drengine.present.read import ScanScope
 from drengine.present.reading import TenantReading
 from drengine.present.requests import RequestAccount
@@ -71,7 +71,7 @@ class TenantWatch:
         return self.focus.list_outages(tenant) if tenant else []
 
     def turn_to(
-        self, *stores: StoreName, groups: Iterable[str] = (), busy: Iterable[StoreName] = ()
+        self, *stores: KeyStoreName, groups: Iterable[str] = (), busy: Iterable[KeyStoreName] = ()
     ) -> None:
         """Record which stores, and which failover groups by name, the command works on now."""
         self.focus = replace(

@@ -1,4 +1,4 @@
-"""Prepare for the loss of an HSM, and check that it could be recovered.
+"""Prepare for the loss of an HSM or a vault, and check that it could be recovered.
 
     scan/            what depends on which key in a tenant, without a kit: `run`
     alarm/           notify people of the outages that a scan finds: `run`

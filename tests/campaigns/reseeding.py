@@ -31,7 +31,7 @@ from support import launcher
 
 from drengine.azure.auth import open_session
 from drengine.azure.cloud import AzureCloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.ids import run_id_of
 from drengine.driver.chain import Chain
 from drengine.engine.state.operations import Operation, OperationState
@@ -218,7 +218,7 @@ class Scene:
 
     def revoke_role(self) -> Callable[[], None]:
         """Take the secondary's role on the HSM away. Return the function that gives it back."""
-        uri = NamedHsm(self.hsm, "managedhsm.azure.net").uri
+        uri = NamedKeyStore(self.hsm, "managedhsm.azure.net").uri
 
         def roles() -> list[RoleAssignment]:
             return list(self.ask(lambda cloud: cloud.hsm(uri).role_assignments("sqlmi-tde")))

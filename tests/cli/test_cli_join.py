@@ -23,7 +23,7 @@ from drengine.common.errors import KitRefused, KitUnavailable
 from drengine.common.times import DAY_MS
 from drengine.engine.trust.keys import save_key
 from drengine.engine.trust.trust_folder import read_trust
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.kit.config_file import load_config
 from drengine.kit.identity import read_identity
 from drengine.kit.kit import offline_view
@@ -156,6 +156,42 @@ def test_a_new_key_retires_the_old_one_and_keeps_the_roles(site, by, join):
     with site.open() as kit:
         keys = kit.content.people.find_person("ada").keys
     assert [key.not_after_ms is None for key in keys] == [False, True]
+
+
+def test_an_owner_signs_the_admission_of_their_new_key_with_the_old_one(by, join):
+    by("olga", "people", "--admit", join("ada")["code"], "--role", "ada=owner")
+    proposed = by("olga", "people", "--admit", join("ada", "--new-key")["code"]).document
+
+    signed = by("ada", "people", "--sign", proposed["proposals"][0]["id"])
+
+    assert (signed.code, signed.document["version"]) == (0, proposed["version"] + 1)
+    assert by("ada", "join").document["admitted"]
+
+
+def test_an_owner_whose_old_key_is_elsewhere_gets_commands_that_sign_with_it(by, join):
+    by("olga", "people", "--admit", join("ada")["code"], "--role", "ada=owner")
+    renewed = by("olga", "join", "--new-key").document
+    (proposal,) = by("ada", "people", "--admit", renewed["code"]).document["proposals"]
+
+    refused = by("olga", "people", "--sign", proposal["id"]).document
+
+    assert f"drengine join --key {renewed['key']}" in refused["hint"]
+    by("olga", "join", "--key", "olga.key")
+    assert by("olga", "people", typed=("y",)).code == 0
+    assert by("olga", "join", "--key", renewed["key"]).document["admitted"]
+
+
+def test_a_second_key_of_one_custodian_is_a_warning_until_a_successor_has_it(by, join):
+    by("olga", "people", "--admit", join("ada", *custodian(1))["code"])
+
+    admitted = by("olga", "people", "--admit", join("ada", *custodian(2))["code"])
+
+    assert "ada holds 2 key shares" in admitted.err
+    assert admitted.document["uncounted_custodians"] == {"ada": "same person"}
+    assert not any("are enrolled" in line for line in admitted.document["advice"])
+    handed_over = by("olga", "people", "--admit", join("ben", *custodian(2))["code"]).document
+    assert handed_over["uncounted_custodians"] == {}
+    assert any("2 of 3 custodians are enrolled" in line for line in handed_over["advice"])
 
 
 def test_a_custodian_enrolls_with_one_passphrase_and_proves_again_without_an_owner(site, by, join):
@@ -429,8 +465,13 @@ def test_a_request_under_a_custodians_name_is_called_unverified_until_they_join_
     assert whom_to_call(site) == f"2 custodians (ben; ada may not be ready: {why})"
     assert f"ada doesn't count for a quorum: {why}" in by("ben", "people", typed=("",)).out
     with site.open() as kit:
-        assert why in with_kit_remedy(kit, Todo("custodians", "", ""), "never proved ada").message
-        no_quorum = with_kit_remedy(kit, Todo("custodians", "", "", stops=True), "1 is ready")
+        assert (
+            why
+            in with_kit_remedy(kit, CheckFinding("custodians", "", ""), "never proved ada").message
+        )
+        no_quorum = with_kit_remedy(
+            kit, CheckFinding("custodians", "", "", stops=True), "1 is ready"
+        )
         assert no_quorum.message == "no quorum is confirmed: 1 is ready"
         for_ceremony = read_register(register_folder(kit))
     assert {enrolment.name for enrolment in for_ceremony.enrolments} == {"ada", "ben"}

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from drengine.actions.lookup.inventory import INVENTORY_SCHEMA
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.canonical_json import canonical
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.run import NEW_INVENTORY
@@ -38,7 +38,7 @@ def found(hsm="old", *, standbys=(), protector="", **inventory):
     uri = f"https://{protector}.{SUFFIX}/keys/tde/1"
     instances = [{"id": f"{GROUP}/instances/mi", "protector": {"uri": uri}}] if protector else []
     whole = {"hsm": HSM, "instances": instances, "subscriptions": ["S"], **inventory}
-    return protected_in(whole, NamedHsm(hsm, SUFFIX), standbys)
+    return protected_in(whole, NamedKeyStore(hsm, SUFFIX), standbys)
 
 
 class Site:
@@ -218,7 +218,9 @@ def test_an_unreadable_instance_with_the_key_of_a_predecessor_has_not_moved(prot
     instance = f"{GROUP}/instances/mi".lower()
     uri = f"https://{protector}.{SUFFIX}/keys/tde/1"
     inventory = {"hsm": hsm, "instances": [{"id": instance, "protector": {"uri": uri}}]}
-    protected = protected_in({**inventory, "kept": {instance: at}}, NamedHsm("old", SUFFIX), ())
+    protected = protected_in(
+        {**inventory, "kept": {instance: at}}, NamedKeyStore("old", SUFFIX), ()
+    )
     assert (instance in protected.moved, protected.has_consumers) == (has_moved, not has_moved)
 
 

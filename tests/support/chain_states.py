@@ -39,7 +39,7 @@ def reading_of(*states):
     host = urlsplit(keys[0].uri).hostname
     return replace(
         usual,
-        hsm_name=host.partition(".")[0],
+        key_store_name=host.partition(".")[0],
         host=host,
         consumers=tuple(consumers),
         keys=tuple(keys),

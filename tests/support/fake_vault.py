@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from drengine.actions.vaults.plan_vault_repairs import plan_repairs
+from drengine.actions.vault_repair.plan_vault_repairs import plan_repairs
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading
 from drengine.estate.azure_resources import Permission

@@ -42,7 +42,7 @@ def list_found_causes(reading: AccessReading) -> list[FoundCause]:
         action = (
             purpose.RESTORES_RESOURCES[0] if cause.link is Link.NETWORK else purpose.REPAIRS_ACCESS
         )
-        if cause.consumers and cause.link is not Link.HSM:
+        if cause.consumers and cause.link is not Link.KEY_STORE:
             causes.append(
                 FoundCause(
                     cause.id,
@@ -70,7 +70,9 @@ def is_repaired(earlier: FoundCause, reading: AccessReading) -> bool | None:
     if any(cause.id == earlier.id for cause in result.causes):
         return False
     # Only a validation proves an instance's network, but its settings were read.
-    has_settings = earlier.link == Link.NETWORK and not result.causes and not reading.is_hsm_lost
+    has_settings = (
+        earlier.link == Link.NETWORK and not result.causes and not reading.is_key_store_lost
+    )
     return True if result.state is LinkState.OK or has_settings else None
 
 

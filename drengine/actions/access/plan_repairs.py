@@ -120,7 +120,7 @@ def summarize(reading: AccessReading, diagnosis: Diagnosis, operator: str) -> di
     elif reading.deleted_hsm:
         state, purged_at = DELETED, reading.deleted_hsm.scheduled_purge_date
     hsm = {
-        "name": reading.hsm_name,
+        "name": reading.key_store_name,
         "host": reading.host,
         "state": state,
         "purged_at": purged_at,

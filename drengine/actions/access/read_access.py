@@ -17,7 +17,7 @@ from typing import Final, TypeAlias
 from drengine.actions.access.read_hsm import read_keys, read_roles
 from drengine.actions.access.read_network import read_endpoint_faults
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
@@ -77,7 +77,7 @@ def describe_instance(instance: Instance, protector: str, linked: Iterable[str] 
 
 async def read_access(
     cloud: Cloud,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     trace: HsmTrace,
     consumers: Iterable[Consumer],
     inventory: Inventory,
@@ -109,7 +109,7 @@ async def read_access(
         recorded=RecordedAccess.of(inventory, hsm.name),
         non_groups=tuple(sorted(non_groups)),
     )
-    if reading.is_hsm_lost or not running:
+    if reading.is_key_store_lost or not running:
         return reading
     needed = [uri for access in running for uri in (*access.needed_keys, *access.spare_keys)]
     linked = [uri for access in running for uri in access.resource.linked if hsm.holds(uri)]
@@ -123,7 +123,7 @@ async def read_access(
 
 async def read_consumer(
     cloud: Cloud,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     known: Consumer,
     *,
     is_current: bool = False,
@@ -215,7 +215,7 @@ async def with_validations(
 
     async def validate(access: ConsumerAccess) -> ConsumerAccess:
         instance = access.resource
-        if instance.type != MANAGED_INSTANCE or access.unread or reading.is_hsm_lost:
+        if instance.type != MANAGED_INSTANCE or access.unread or reading.is_key_store_lost:
             return access
         if only is not None and instance.id not in only:
             return access

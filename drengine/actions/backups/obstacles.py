@@ -22,7 +22,7 @@ from drengine.actions.lookup.storage import (
     with_writable_container,
 )
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, InputError
 from drengine.common.shell import command
 from drengine.estate.azure_permissions import find_missing_actions
@@ -68,7 +68,7 @@ async def refuse_obstacles(ctx: StepContext, backup: PlannedBackup) -> None:
 
 
 async def find_account_under_lost_key(
-    cloud: Cloud, url: str, hsm: NamedHsm, *, is_region_lost: bool
+    cloud: Cloud, url: str, hsm: NamedKeyStore, *, is_region_lost: bool
 ) -> StorageAccount | None:
     """Return a container's account if it is encrypted by `hsm`, and that HSM is known to be gone.
 

@@ -29,7 +29,7 @@ from drengine.actions.shapes.consumer_facts import (
 from drengine.actions.shapes.consumers import ManualSwitch, PlannedConsumers, SwitchedConsumer
 from drengine.actions.shapes.recovery import PlannedChanges
 from drengine.actions.task_outputs import task_outputs
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import part_of_id, region_key
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
@@ -148,7 +148,7 @@ class _SwitchTarget:
         resource_group: that of the target; empty if it doesn't exist yet.
     """
 
-    target: NamedHsm | None
+    target: NamedKeyStore | None
     keeps_name: bool
     regions: set[str]
     lost_region: str
@@ -192,7 +192,7 @@ async def _describe_target(ctx: StepContext) -> _SwitchTarget:
         instances=ctx.values.get("written_off"),
     )
     return _SwitchTarget(
-        target=NamedHsm(name, ctx.where.hsm_suffix) if name else None,
+        target=NamedKeyStore(name, ctx.where.hsm_suffix) if name else None,
         keeps_name=name.lower() == str(ctx.values["hsm"]).lower(),
         regions=regions,
         lost_region=declared["region"] or region_key(str(ctx.values.get("lost_region") or "")),
@@ -297,7 +297,7 @@ def _order_switches(switched: Iterable[Consumer], first: Sequence[str]) -> list[
 def describe_manual_switch(
     ctx: StepContext,
     consumer: Consumer,
-    target: NamedHsm | None,
+    target: NamedKeyStore | None,
     regions: set[str],
     lost_region: str = "",
 ) -> ManualSwitch:

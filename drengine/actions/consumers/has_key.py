@@ -25,7 +25,7 @@ from drengine.actions.consumers.find import regions_of
 from drengine.actions.key_use.key_users import affects_everything
 from drengine.actions.lookup.inventory import inventory_of
 from drengine.azure.ports import Cloud, HsmData
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError
 from drengine.common.shell import and_then
 from drengine.estate.access.chain import LinkResult, LinkState
@@ -148,7 +148,7 @@ class KeyStateReader:
     def of_step(
         cls,
         ctx: StepContext,
-        *lost: NamedHsm,
+        *lost: NamedKeyStore,
         no_groups: frozenset[str] = frozenset(),
         is_hsm_ready: bool = True,
         find_not_online: _FindNotOnline | None = None,
@@ -299,7 +299,7 @@ class KeyStateReader:
         return await self._add_key_and_role(reading, consumer, hsm, was_switched=was_switched)
 
     async def _add_region_and_firewall(
-        self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm
+        self, reading: ConsumerReading, consumer: Consumer, hsm: NamedKeyStore
     ) -> ConsumerReading:
         """Add to a reading whether the HSM lacks the consumer's region, and its firewall admits it.
 
@@ -322,7 +322,7 @@ class KeyStateReader:
         self,
         reading: ConsumerReading,
         consumer: Consumer,
-        hsm: NamedHsm,
+        hsm: NamedKeyStore,
         *,
         was_switched: bool = False,
     ) -> ConsumerReading:
@@ -359,7 +359,7 @@ class KeyStateReader:
         return await self._add_diagnosis(reading, consumer, hsm, access)
 
     async def _add_diagnosis(
-        self, reading: ConsumerReading, consumer: Consumer, hsm: NamedHsm, access: _KeyAccess
+        self, reading: ConsumerReading, consumer: Consumer, hsm: NamedKeyStore, access: _KeyAccess
     ) -> ConsumerReading:
         """Add to a reading what the diagnosis says of the consumer's identity and key version."""
         (user,) = await with_identities(self._cloud, [ConsumerAccess(consumer)])
@@ -387,7 +387,7 @@ class KeyStateReader:
         )
 
     async def _read_version_once(
-        self, hsm: NamedHsm, uri: str, versions: Sequence[KeyVersion] | None
+        self, hsm: NamedKeyStore, uri: str, versions: Sequence[KeyVersion] | None
     ) -> KeyRead:
         if versions is None:
             return KeyRead(uri, NOT_READ)
@@ -397,7 +397,7 @@ class KeyStateReader:
                 self._versions[uri] = await read_version(data, uri, versions, self._now_ms)
             return self._versions[uri]
 
-    async def _read_access_once(self, hsm: NamedHsm, key: str) -> _KeyAccess:
+    async def _read_access_once(self, hsm: NamedKeyStore, key: str) -> _KeyAccess:
         """Return a key's versions and roles; only the first call for a key reads them."""
         async with self._reading_key[key]:
             if key not in self._access:

@@ -42,7 +42,7 @@ from drengine.actions.sql.databases import find_secondaries, inaccessible_before
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.actions.sql.restore_trial import list_restore_trials
 from drengine.actions.task_outputs import task_outputs
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import group_of, is_among, is_same_id
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, NotAuthorized
@@ -121,7 +121,7 @@ class _LostHsmConsumers:
 
     def __init__(self, ctx: StepContext) -> None:
         self._ctx = ctx
-        self._lost = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+        self._lost = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
         self._written_off = ctx.values.get("written_off") or ()
         self._gaps: list[str] = []
 
@@ -563,7 +563,7 @@ async def _find_unlinked_keys(
     ctx: StepContext, result: _SearchResult
 ) -> tuple[list[str], list[str]]:
     """Return the result of `describe_unlinked_keys` for the consumers that a search has found."""
-    lost = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    lost = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     switched = [consumer for consumer, state in result.consumers if ctx.target.holds(state.key_uri)]
     return await describe_unlinked_keys(ctx, lost, result.search.instances, switched)
 

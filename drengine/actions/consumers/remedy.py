@@ -16,7 +16,7 @@ from drengine.actions.key_use.stopped_instances import (
     revalidate_instance_command,
 )
 from drengine.actions.task_outputs import task_outputs
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, part_of_id
 from drengine.common.canonical_json import Json
 from drengine.common.shell import and_then, command
@@ -60,7 +60,7 @@ _NO_PERMISSION: Final = frozenset({"AuthorizationFailed", "LinkedAuthorizationFa
 def find_remedy(
     consumer: Consumer,
     state: KeyState,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     subscription: str,
     regions: Collection[str] = (),
 ) -> Remedy:
@@ -96,7 +96,11 @@ def find_remedy(
 
 
 def _remedy_for_cause(
-    consumer: Consumer, state: KeyState, hsm: NamedHsm, subscription: str, regions: Collection[str]
+    consumer: Consumer,
+    state: KeyState,
+    hsm: NamedKeyStore,
+    subscription: str,
+    regions: Collection[str],
 ) -> Remedy:
     """Return the advice and the command for `state.cause`, with the parameters of `find_remedy`.
 
@@ -154,7 +158,7 @@ def _key_principal(consumer: Consumer) -> str:
     return (consumer.identity.principal if consumer.identity else "") or consumer.principals[0]
 
 
-def _advise_switch(consumer: Consumer, hsm: NamedHsm) -> str:
+def _advise_switch(consumer: Consumer, hsm: NamedKeyStore) -> str:
     """Return the advice to switch a consumer, or the last resort where Azure may refuse that."""
     switch = kind_of(consumer.type).switch
     if switch is Switch.YES:

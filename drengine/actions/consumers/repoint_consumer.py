@@ -37,7 +37,7 @@ from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
 from drengine.actions.sql.key_access import advise_people
 from drengine.actions.sql.protectors import REVALIDATION_MS, warn_of_stopped_rotation
 from drengine.actions.task_outputs import task_outputs
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import comparable_uri, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, GuardError
@@ -388,7 +388,7 @@ async def _advise_from_outside(ctx: StepContext, code: str) -> str:
     """
     if link_of_code(code) not in (Link.KEY, Link.ROLE) or not ctx.values.get("hsm"):
         return ""
-    hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    hsm = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     trace = await ctx.cloud.hsms.trace(hsm.name)
     reading = await read_access(ctx.cloud, hsm, trace, [_consumer(ctx)], {}, ctx.now_ms)
     if not reading.is_shut_out:
@@ -406,7 +406,7 @@ async def _is_on_another_hsm(ctx: StepContext) -> bool:
     if not ctx.values.get("hsm"):
         return False
     server = await _read_consumer(ctx)
-    expected_hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    expected_hsm = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     return server is None or not expected_hsm.holds(server.key_uri)
 
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target_keys import read_target_keys
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.gather import each
 from drengine.estate.azure_resources import Consumer, InstanceKey
 from drengine.estate.consumers.key_state import NOT_THERE
@@ -31,7 +31,7 @@ class _OlderLink(NamedTuple):
 
 async def describe_unlinked_keys(
     ctx: StepContext,
-    lost: NamedHsm,
+    lost: NamedKeyStore,
     instances: Iterable[InstanceWithKeys],
     consumers: Iterable[Consumer],
 ) -> tuple[list[str], list[str]]:
@@ -74,7 +74,11 @@ async def describe_unlinked_keys(
 
 
 def _list_older_links(
-    ctx: StepContext, lost: NamedHsm, consumer: str, protector: str, rows: Sequence[InstanceKey]
+    ctx: StepContext,
+    lost: NamedKeyStore,
+    consumer: str,
+    protector: str,
+    rows: Sequence[InstanceKey],
 ) -> Iterator[_OlderLink]:
     on_target = {key_and_version(row.uri) for row in rows if ctx.target.holds(row.uri)}
     for row in rows:

@@ -16,7 +16,7 @@ from drengine.actions.lookup.inventory import inventory_of
 from drengine.actions.lookup.target import key_parts
 from drengine.actions.lookup.target_keys import IF_KEY_IS_MISSING, describe_missing_version
 from drengine.actions.shapes.groups import PlannedGroup
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.gather import each
 from drengine.common.shell import command
 from drengine.common.times import instant_ms
@@ -167,7 +167,7 @@ async def separate_lost_groups(
     return remaining, findings
 
 
-def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[NamedHsm]:
+def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[NamedKeyStore]:
     """Return the HSMs that the source has replaced, except those whose name was reused since."""
     names = []
     for name, _, until_ms in lineage_of(inventory_of(ctx)).periods(ctx.source.name):
@@ -175,7 +175,7 @@ def _list_predecessors(ctx: StepContext, hsms: Sequence[HsmResource]) -> list[Na
         is_reused = existing is not None and (instant_ms(existing.created_at) or 0) > until_ms
         if name != ctx.source.name.lower() and not is_reused:
             names.append(name)
-    return [NamedHsm(name, ctx.where.hsm_suffix) for name in dict.fromkeys(names)]
+    return [NamedKeyStore(name, ctx.where.hsm_suffix) for name in dict.fromkeys(names)]
 
 
 async def _unrecovered_key_finding(

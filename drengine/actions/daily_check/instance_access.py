@@ -99,7 +99,7 @@ def _report_chain(ctx: StepContext, chain: AccessChain) -> Iterator[Finding]:
     # A past reason code may be left over from a recovery. The rule T02 reports its database.
     for cause in (cause for result in broken for cause in result.causes if not cause.is_past):
         # The rules of a recovery report the HSM and the state of each linked key version.
-        is_reported = cause.link in (Link.HSM, Link.KEY)
+        is_reported = cause.link in (Link.KEY_STORE, Link.KEY)
         if is_reported and cause.kind not in (CauseKind.KEY_OPERATIONS, CauseKind.KEY_REFUSED):
             continue
         is_down_for_role = cause.kind is CauseKind.NO_ROLE and chain.access.inaccessible

@@ -868,6 +868,8 @@ def _custodian_findings(ctx: StepContext) -> Iterator[Finding]:
     if not quorum.reached:
         ready = format_count(quorum.ready, "custodian is", "custodians are")
         count = f"{ready} ready, {quorum.required} are needed"
+        if names := quorum.holders_of_several_shares:
+            count = f"more than one key share is held by {format_names(names)}"
         advice = (
             "Have the others practise; where some left, run custodian-rekey while the HSM lives."
         )

@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from drengine.actions.access.admission import require_admission
+from drengine.actions.access.private_access import require_private_access
 from drengine.actions.action import ReadAction, StepContext, Verified
 from drengine.actions.follow_up.restore_resources import explain_failure, survey
 from drengine.actions.inventory.compare_endpoints import count_recorded_endpoints, lets_instances_in
@@ -214,7 +214,7 @@ async def _is_done(ctx: StepContext, task: Mapping[str, Any]) -> bool:
     try:
         hsm = await _find_target(ctx)
         if hsm is not None and task["check"] == "firewall" and task.get("wait"):
-            await require_admission(ctx, hsm)
+            await require_private_access(ctx, hsm)
         return hsm is not None and await CHECKS[task["check"]](ctx, hsm)
     except AzureError:
         if task.get("wait"):

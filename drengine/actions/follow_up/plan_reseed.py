@@ -36,7 +36,7 @@ from drengine.actions.sql.lost_copies import (
     read_pair,
 )
 from drengine.actions.sql.reseed_checks import missing_endpoints
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_among, is_same_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -258,7 +258,7 @@ async def _find_still_lost(
     lost = {instance for instance in instances if is_among(instance, names)}
     if not lost:
         return sorted(names)
-    production = NamedHsm(str(_inputs(runs[0]).get("target_hsm")), ctx.where.hsm_suffix)
+    production = NamedKeyStore(str(_inputs(runs[0]).get("target_hsm")), ctx.where.hsm_suffix)
     of_other_hsm = {
         name
         for run in runs
@@ -290,7 +290,7 @@ async def _find_still_lost(
     return sorted(name for name in names if not is_back(name))
 
 
-async def _find_in_returned_region(ctx: StepContext, run: PastRun, hsm: NamedHsm) -> set[str]:
+async def _find_in_returned_region(ctx: StepContext, run: PastRun, hsm: NamedKeyStore) -> set[str]:
     """Return the instances that a failover couldn't read, if the HSM responds in their region.
 
     That applies to an HSM with two regions, which has survived, so no protector has changed.
@@ -308,7 +308,7 @@ async def _find_in_returned_region(ctx: StepContext, run: PastRun, hsm: NamedHsm
     return unread if unread and await responds(ctx.cloud, regional_uri) else set()
 
 
-def _lost_region_of(run: PastRun, hsm: NamedHsm) -> bool:
+def _lost_region_of(run: PastRun, hsm: NamedKeyStore) -> bool:
     """Whether a run has replaced an HSM because its region, and no other, was lost."""
     declared = run.plan.get("declared")
     if not isinstance(declared, Mapping) or declared.get("regions") != [declared.get("region")]:
@@ -317,7 +317,7 @@ def _lost_region_of(run: PastRun, hsm: NamedHsm) -> bool:
     return source == hsm.name.lower() != target
 
 
-def _was_seen_elsewhere(runs: Sequence[PastRun], instance: str, production: NamedHsm) -> bool:
+def _was_seen_elsewhere(runs: Sequence[PastRun], instance: str, production: NamedKeyStore) -> bool:
     """Whether a plan after an instance's last write-off has read its protector on another HSM."""
     for run in sorted(runs, key=lambda run: -run.state.created_ms):
         if is_among(instance, _written_off_by(run)):

@@ -25,7 +25,7 @@ from drengine.actions.shapes.placement import OriginalHsm
 from drengine.actions.shapes.restore_facts import AffectedConsumers
 from drengine.actions.task_outputs import task_outputs
 from drengine.azure.ports import HsmData
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
@@ -48,7 +48,7 @@ _AT_ONCE: Final = 8
 
 async def discover_original(ctx: StepContext) -> OriginalHsm:
     """Find the HSM to fail back to, and the failover groups that fail back with it."""
-    hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    hsm = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     live = (await find_hsm(ctx, hsm.name)).live
     resource_group = str(ctx.values["resource_group"])
     if not resource_group.startswith("/"):

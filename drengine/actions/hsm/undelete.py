@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from drengine.actions.access.admission import list_replacement_commands
+from drengine.actions.access.private_access import list_replacement_commands
 from drengine.actions.action import (
     Absent,
     Action,
@@ -241,7 +241,7 @@ class RecoverDeleted(Action):
         planned = ctx.plan.get("deleted")
         repair = DueRepair(
             f"the HSM {ctx.target.name}",
-            Link.HSM,
+            Link.KEY_STORE,
             changed_ms=instant_ms(deleted.deletion_date),
             first_changed_ms=instant_ms(planned.get("deletion_date")) if planned else None,
         )

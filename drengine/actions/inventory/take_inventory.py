@@ -42,7 +42,7 @@ from drengine.actions.lookup.storage import (
     listing_facts,
 )
 from drengine.azure.ports import Cloud, HsmData
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import comparable_uri, group_of, is_same_uri, part_of_id, region_key
 from drengine.common.canonical_json import encode
 from drengine.common.errors import AzureError, InputError, NotAuthorized
@@ -265,7 +265,7 @@ async def take_inventory(
         inventory["temporary_roles"] = temporary_roles
     if sql_servers:
         inventory["sql_servers"] = server_entries(sql_servers)
-    named_hsm = NamedHsm(hsm.name, where.hsm_suffix)
+    named_hsm = NamedKeyStore(hsm.name, where.hsm_suffix)
     lost = find_differences(
         reading.previous, inventory, named_hsm, applications, is_closing=is_closing
     )

@@ -10,7 +10,7 @@ from typing import Final
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import PRIMARY
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm, hsm_name
+from drengine.common.addresses import NamedKeyStore, hsm_name
 from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -59,7 +59,7 @@ async def find_responding(cloud: Cloud, subjects: Collection[str], hsm_suffix: s
                 # Resource Manager may have a record of the instance, but none of its protector.
                 await cloud.sql.protector(subject)
             else:
-                await cloud.hsm(NamedHsm(subject, hsm_suffix).uri).ask()
+                await cloud.hsm(NamedKeyStore(subject, hsm_suffix).uri).ask()
         except AzureError as error:
             # Resource Manager refuses a read without the region, and a proxy has no error code.
             if is_instance(subject) or error.status not in _REFUSALS or not error.service_code:

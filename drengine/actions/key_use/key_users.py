@@ -15,7 +15,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import as_instance, read_keys_if_exists
 from drengine.actions.lookup.inventory import inventory_if_any
 from drengine.azure.ports import Cloud, HsmData
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_among, is_same_id, part_of_id
 from drengine.common.errors import AzureError, NoResponse
 from drengine.common.gather import each, gather, read_subscriptions
@@ -91,7 +91,7 @@ async def find_users(
             consumers from others.
         lists_scopes: false to leave out the encryption scopes of storage accounts.
     """
-    hsm = NamedHsm(hsm_name, where.hsm_suffix)
+    hsm = NamedKeyStore(hsm_name, where.hsm_suffix)
     inventory = inventory or {}
     search = _ConsumerSearch(cloud, hsm)
 
@@ -173,7 +173,7 @@ def _listed_resource(instance: Instance) -> ListedResource:
 
 
 async def users_of(
-    ctx: StepContext, hsm: NamedHsm, *, keys: Collection[str] | None = None, roles: bool = True
+    ctx: StepContext, hsm: NamedKeyStore, *, keys: Collection[str] | None = None, roles: bool = True
 ) -> KeyUsers:
     """Search all readable subscriptions for the consumers of an HSM, for a guard or a gate.
 
@@ -197,7 +197,7 @@ async def users_of(
 
 
 async def with_roles_of(
-    ctx: StepContext, hsm: NamedHsm, users: KeyUsers, keys: Collection[str] | None = None
+    ctx: StepContext, hsm: NamedKeyStore, users: KeyUsers, keys: Collection[str] | None = None
 ) -> KeyUsers:
     """Return `users` with the HSM's current role assignments, including those of `keys`.
 
@@ -321,7 +321,7 @@ def _recorded_links(record: _KnownInstance) -> list[str]:
 class _ConsumerSearch:
     """The reads of one search. A failed read is noted in `errors`, and the others continue."""
 
-    def __init__(self, cloud: Cloud, hsm: NamedHsm) -> None:
+    def __init__(self, cloud: Cloud, hsm: NamedKeyStore) -> None:
         self._cloud = cloud
         self._hsm = hsm
         self.errors: dict[str, AzureError] = {}

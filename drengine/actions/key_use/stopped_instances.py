@@ -5,7 +5,7 @@ from __future__ import annotations
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.target import kid_on
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each
@@ -20,7 +20,9 @@ from drengine.estate.stopped_consumers import start_command
 from drengine.runbook.types.runbook import task_id
 
 
-def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:
+def remedy_for_stopped(
+    instance_id: str, key_uri: str, hsm: NamedKeyStore, subscription: str
+) -> Remedy:
     """Return the advice and the command that start a stopped instance and give it its key.
 
     If its protector is on another HSM, the command switches it to `hsm`. Otherwise, the command
@@ -48,7 +50,9 @@ def remedy_for_stopped(instance_id: str, key_uri: str, hsm: NamedHsm, subscripti
     return Remedy(advice, f"{start} && {list_databases}")
 
 
-def remedy_after_start(instance_id: str, key_uri: str, hsm: NamedHsm, subscription: str) -> Remedy:
+def remedy_after_start(
+    instance_id: str, key_uri: str, hsm: NamedKeyStore, subscription: str
+) -> Remedy:
     """Return the advice and the command for an instance that runs again, but lacks its key.
 
     If its protector `key_uri` is on `hsm`, the key is revalidated. Otherwise it is switched there.

@@ -29,7 +29,7 @@ from drengine.actions.lookup.target import key_parts
 from drengine.actions.shapes.restore_facts import AffectedConsumers, StrandedConsumer
 from drengine.actions.shapes.retiring import PlannedRetirement
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -49,7 +49,7 @@ class RetiringVersions:
         newest: the key's newest version, whether or not it is among `versions`.
     """
 
-    hsm: NamedHsm
+    hsm: NamedKeyStore
     key: str
     whole: bool
     versions: frozenset[str]
@@ -60,7 +60,7 @@ class RetiringVersions:
         """Return the versions that the discovery `key.retiring` has put into the plan."""
         versions = [str(key["version"]) for key in plan["versions"]]
         name = ctx.target.name if "target_hsm" in ctx.inputs else plan["hsm"]
-        hsm = NamedHsm(name, ctx.where.hsm_suffix)
+        hsm = NamedKeyStore(name, ctx.where.hsm_suffix)
         return cls(hsm, plan["key"], plan["whole"], frozenset(versions), plan["newest"])
 
     @staticmethod
@@ -203,7 +203,7 @@ def _describe_needs(
 
 async def users_of_lost(
     ctx: StepContext,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     all_versions: Mapping[tuple[str, str], KeyVersion],
     lost: Collection[tuple[str, str]],
 ) -> AffectedConsumers:
@@ -317,7 +317,7 @@ def _as_consumer(instance: Instance, protector: str, linked: tuple[str, ...] = (
 
 async def find_on_lost_predecessors(
     ctx: StepContext,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     users: KeyUsers,
     keys: Collection[str],
     *,
@@ -349,7 +349,11 @@ async def find_on_lost_predecessors(
 
 
 async def _list_lost_predecessors(
-    ctx: StepContext, hsm: NamedHsm, users: KeyUsers, versions: Collection[str], planned: Lineage
+    ctx: StepContext,
+    hsm: NamedKeyStore,
+    users: KeyUsers,
+    versions: Collection[str],
+    planned: Lineage,
 ) -> list[str]:
     """Return the names of the HSMs that `hsm` has replaced, except those that still exist.
 
@@ -378,7 +382,7 @@ async def _list_lost_predecessors(
 
 
 def describe_stranded(
-    ctx: StepContext, hsm: NamedHsm, consumers: Iterable[Consumer]
+    ctx: StepContext, hsm: NamedKeyStore, consumers: Iterable[Consumer]
 ) -> list[StrandedConsumer]:
     """Return each consumer's name, its lost HSM, and the command that switches it to `hsm`."""
     entries: list[StrandedConsumer] = []

@@ -37,7 +37,7 @@ from drengine.actions.shapes.retiring import (
     RetiringOnStandby,
     RetiringVersion,
 )
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import part_of_id
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each, gather
@@ -83,7 +83,7 @@ async def discover_retiring(ctx: StepContext) -> PlannedRetirement:
         InputError: the HSM has no such key, the key has no such version, or the plan would delete a
             key of which some versions stay.
     """
-    hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    hsm = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     key = str(ctx.values["key"])
     data = ctx.cloud.hsm(hsm.uri)
     existing = await data.versions(key)
@@ -316,7 +316,7 @@ async def _discover_standbys(
         if in_use or not ctx.values.get("replaced"):
             return standby
         on_standby = await _find_same_material(
-            ctx, retiring, NamedHsm(hsm.name, ctx.where.hsm_suffix)
+            ctx, retiring, NamedKeyStore(hsm.name, ctx.where.hsm_suffix)
         )
         rows = _linked_rows(on_standby, await find_users(ctx.cloud, ctx.where, hsm.name))
         return {
@@ -330,7 +330,7 @@ async def _discover_standbys(
 
 
 async def _find_same_material(
-    ctx: StepContext, retiring: RetiringVersions, standby: NamedHsm
+    ctx: StepContext, retiring: RetiringVersions, standby: NamedKeyStore
 ) -> RetiringVersions:
     """Return the versions to retire on a standby: those with the retired key material.
 
@@ -338,7 +338,7 @@ async def _find_same_material(
     with the same public key. If the standby can't be read, only the same ids are returned.
     """
 
-    async def digests(hsm: NamedHsm, versions: Iterable[str]) -> dict[str, str]:
+    async def digests(hsm: NamedKeyStore, versions: Iterable[str]) -> dict[str, str]:
         data = ctx.cloud.hsm(hsm.uri)
         keys = await each(lambda version: data.version(retiring.key, version), versions)
         return {key.version: public_digest(key) for key in keys if key}

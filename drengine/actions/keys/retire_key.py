@@ -48,7 +48,7 @@ from drengine.actions.lookup.target import quick_spec
 from drengine.actions.shapes.retiring import KeyLink, RetiringOnStandby
 from drengine.actions.sql.protectors import link_spec
 from drengine.actions.task_outputs import task_outputs
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError
 from drengine.common.gather import AT_ONCE, each, send_each
@@ -589,7 +589,7 @@ def _standbys_to_change(ctx: StepContext) -> list[RetiringOnStandby]:
 def _retiring_on(ctx: StepContext, standby: RetiringOnStandby) -> RetiringVersions:
     """Return the versions that the plan retires on a standby."""
     return RetiringVersions(
-        hsm=NamedHsm(standby["name"], ctx.where.hsm_suffix),
+        hsm=NamedKeyStore(standby["name"], ctx.where.hsm_suffix),
         key=ctx.plan["retiring"]["key"],
         whole=False,
         versions=frozenset(standby["versions"]),

@@ -17,7 +17,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.shapes.recovery import EarlierLoss
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, InputFileError, JournalDamaged
 from drengine.common.gather import each, gather
 from drengine.common.times import instant_ms
@@ -247,11 +247,11 @@ def earlier_losses(ctx: StepContext) -> list[EarlierLoss]:
     return list(recovery.get("earlier") or ()) if isinstance(recovery, Mapping) else []
 
 
-def lost_hsms(ctx: StepContext) -> list[NamedHsm]:
+def lost_hsms(ctx: StepContext) -> list[NamedKeyStore]:
     """Return the run's source, followed by the HSMs that the earlier recoveries replaced."""
     names = {str(loss["hsm"]).lower(): str(loss["hsm"]) for loss in earlier_losses(ctx)}
     names.pop(ctx.source.name.lower(), None)
-    return [ctx.source, *(NamedHsm(name, ctx.where.hsm_suffix) for name in names.values())]
+    return [ctx.source, *(NamedKeyStore(name, ctx.where.hsm_suffix) for name in names.values())]
 
 
 def earlier_inventory(ctx: StepContext, reference: Mapping[str, Any] | None) -> Inventory:

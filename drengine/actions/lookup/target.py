@@ -14,7 +14,7 @@ from typing import Any, Final, TypeGuard
 from urllib.parse import urlsplit
 
 from drengine.actions.action import StepContext
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_same_id
 from drengine.common.errors import AzureError, GuardError, HandedOver, InputError
 from drengine.common.ids import RunId
@@ -96,7 +96,7 @@ def key_parts(kid: str) -> tuple[str, str]:
     return parts[1], "".join(parts[2:])
 
 
-def used_keys(hsm: NamedHsm, uris: Iterable[str]) -> set[tuple[str, str]]:
+def used_keys(hsm: NamedKeyStore, uris: Iterable[str]) -> set[tuple[str, str]]:
     """Return (name, version) of the keys in `uris` that are on `hsm`; skip a bare HSM URI.
 
     The version is empty for a URI that has none.

@@ -13,7 +13,7 @@ from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.target import key_parts, kid_on
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, GuardError, NotAuthorized
 from drengine.common.gather import each
 from drengine.common.shell import command, new_version_command
@@ -169,7 +169,7 @@ async def with_lengths(ctx: StepContext, keys: TargetKeys) -> TargetKeys:
 
 
 async def read_target_keys(
-    ctx: StepContext, kids: Iterable[str], hsm: NamedHsm | None = None
+    ctx: StepContext, kids: Iterable[str], hsm: NamedKeyStore | None = None
 ) -> TargetKeys:
     """Read all versions of the keys in `kids` from `hsm`, or by default from the target.
 
@@ -190,7 +190,7 @@ async def read_target_keys(
     return TargetKeys(hsm.host, ctx.now_ms, versions)
 
 
-async def describe_missing_version(ctx: StepContext, kid: str, hsm: NamedHsm) -> str:
+async def describe_missing_version(ctx: StepContext, kid: str, hsm: NamedKeyStore) -> str:
     """Return a clause if an HSM is known to lack a key version, so that no switch can work.
 
     The result is empty if it has the version, or that can't be read.
@@ -206,7 +206,7 @@ async def describe_missing_version(ctx: StepContext, kid: str, hsm: NamedHsm) ->
     return f"{hsm.name} lacks the key version {name}/{version}" if is_missing else ""
 
 
-def _advise_on_no_response(ctx: StepContext, hsm: NamedHsm) -> str:
+def _advise_on_no_response(ctx: StepContext, hsm: NamedKeyStore) -> str:
     advice = (
         f"This machine can't reach {hsm.name}. Check that its region is up and, if it is private,"
         " its private endpoint and DNS record in this machine's network."

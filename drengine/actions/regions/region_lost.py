@@ -24,7 +24,7 @@ from drengine.actions.sql.fail_over import (
     is_primary,
     read_group_in_region,
 )
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -77,7 +77,7 @@ async def discover_lost_region(ctx: StepContext) -> RegionLoss:
     return {
         "region": region,
         "hit": bool(hsm) and region in await _read_hsm_regions(ctx, hsm),
-        "uri": NamedHsm(hsm, ctx.where.hsm_suffix).uri if hsm else "",
+        "uri": NamedKeyStore(hsm, ctx.where.hsm_suffix).uri if hsm else "",
         "failovers": failovers,
         "forced": [failover["name"] for failover in failovers if failover["data_loss"]],
         "living": surviving_groups,
@@ -139,7 +139,7 @@ async def observe_surviving_hsm(ctx: StepContext) -> dict[str, Any]:
     return facts
 
 
-async def check_hsm_responds(ctx: StepContext, hsm: NamedHsm) -> dict[str, Any]:
+async def check_hsm_responds(ctx: StepContext, hsm: NamedKeyStore) -> dict[str, Any]:
     """Return whether an HSM responds, and the error message if there is one.
 
     A refusal counts as a response. A transient error doesn't: it may come from something between

@@ -12,9 +12,9 @@ from drengine.actions.key_use.instances import as_instance
 from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.fail_over import FAIL_OVER, FailOver
 from drengine.actions.sql.validate_keys import validate_protectors
-from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers
+from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import GuardError
 from drengine.common.gather import gather
@@ -55,7 +55,7 @@ async def _read_store(
     if is_vault:
         consumers = await read_vault_consumers(cloud, where, [instance], is_current=True)
         return await read_vault(cloud, where, name, consumers=consumers, now_ms=now_ms)
-    hsm, trace = NamedHsm(name, suffix), await cloud.hsms.trace(name)
+    hsm, trace = NamedKeyStore(name, suffix), await cloud.hsms.trace(name)
     return await read_access(cloud, hsm, trace, [instance], {}, now_ms, is_current=True)
 
 

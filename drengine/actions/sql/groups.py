@@ -24,7 +24,7 @@ from drengine.actions.shapes.groups import (
     StoppedInstance,
 )
 from drengine.actions.sql.vault_groups import find_dependents, limit_groups
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, is_among, region_key
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import AzureError, InputError, NotAuthorized
@@ -405,7 +405,7 @@ async def _read_member(ctx: StepContext, user: InstanceWithKeys) -> GroupMember:
     The protector's `moves` says whether it is on the HSM, and so is to be switched. If the
     databases can't be listed, the member has the error in `unread` instead.
     """
-    hsm = NamedHsm(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
+    hsm = NamedKeyStore(str(ctx.values["hsm"]), ctx.where.hsm_suffix)
     instance, protector = user.instance, user.protector
     try:
         databases = await ctx.cloud.sql.databases(instance.id)

@@ -44,7 +44,7 @@ from drengine.common.text import format_count
 from drengine.engine.state.records import with_excerpts
 from drengine.estate.access.chain import AccessCause, Diagnosis, GrantRole, Repairer
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.hsm import judge_hsm
+from drengine.estate.access.key_store import judge_key_store
 from drengine.estate.access.left_out import LeftOut
 from drengine.estate.access.reading import (
     AccessReading,
@@ -202,7 +202,7 @@ async def _plan_triage(ctx: StepContext, reading: AccessReading) -> dict[str, An
     if missing or reading.is_shut_out:
         warnings.append(_describe_barrier(reading, missing, grants=grants))
     triage = {
-        "hsm": judge_hsm(reading).evidence,
+        "hsm": judge_key_store(reading).evidence,
         "consumers": len(diagnosis.chains),
         "inaccessible": inaccessible,
         "has_work": bool(causes or (missing and grants)),
@@ -230,7 +230,7 @@ def find_excess_grants(
         if isinstance(grant, GrantRole) and grant.scope != ALL_KEYS:
             counts[grant.scope.lower()] += 1
             if counts[grant.scope.lower()] > MOST_ROLES_OF_A_KEY:
-                line = grant_command(reading.hsm_name, grant.principal, ALL_KEYS)
+                line = grant_command(reading.key_store_name, grant.principal, ALL_KEYS)
                 yield replace(cause, remedy=_FULL_KEY_REMEDY, command=line)
 
 
@@ -292,7 +292,7 @@ def _describe_barrier(
         if any(key.unread for key in reading.keys):
             advice += " Afterwards, a Crypto User of all keys must take the new inventory."
         return _warning(text, advice, by_run=True)
-    return _warning(text, f"HSM administrator: {assign_command(reading.hsm_name, missing)}")
+    return _warning(text, f"HSM administrator: {assign_command(reading.key_store_name, missing)}")
 
 
 async def _first_outputs(ctx: StepContext) -> JsonObject:

@@ -17,7 +17,7 @@ from drengine.actions.lookup.target import key_parts, keys_of
 from drengine.actions.lookup.target_keys import TargetKeys
 from drengine.actions.sql.group_history import fail_back_hint
 from drengine.actions.sql.protectors import advise_after_switch
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError
 from drengine.common.traits import Trait
 from drengine.estate.azure_error_codes import NO_CONDITION_CODES, is_unknown_refusal
@@ -127,7 +127,7 @@ async def _find_missing_access(ctx: StepContext, instance: str) -> Explanation |
 
     The result is also None if the protector can't be read, or isn't on the target HSM.
     """
-    hsm = NamedHsm(str(ctx.inputs.get("target_hsm")), ctx.where.hsm_suffix)
+    hsm = NamedKeyStore(str(ctx.inputs.get("target_hsm")), ctx.where.hsm_suffix)
     try:
         key_uri = (await ctx.cloud.sql.protector(instance)).uri
     except AzureError:
@@ -139,7 +139,7 @@ async def _find_missing_access(ctx: StepContext, instance: str) -> Explanation |
 
 
 async def _find_missing_version(
-    ctx: StepContext, hsm: NamedHsm, key_uri: str
+    ctx: StepContext, hsm: NamedKeyStore, key_uri: str
 ) -> Explanation | None:
     """Return the cause and remedy if the HSM lacks the key version in `key_uri`.
 
@@ -175,7 +175,7 @@ async def _find_missing_version(
 
 
 async def _find_missing_role(
-    ctx: StepContext, hsm: NamedHsm, instance: str, key_uri: str
+    ctx: StepContext, hsm: NamedKeyStore, instance: str, key_uri: str
 ) -> Explanation | None:
     """Return the cause and the granting commands if an instance has no role for its key.
 

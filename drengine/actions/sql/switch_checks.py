@@ -30,7 +30,7 @@ from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys, wi
 from drengine.actions.shapes.groups import GroupMember, PlannedGroup
 from drengine.actions.shapes.plan import restored_backup
 from drengine.actions.sql.prove_databases import dropped_databases
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, is_among, part_of_id
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
@@ -347,7 +347,7 @@ async def _expected_target_keys(ctx: StepContext, kids: Iterable[str]) -> tuple[
     return TargetKeys(ctx.target.host, ctx.now_ms, versions), False
 
 
-async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedHsm) -> TargetKeys:
+async def _read_keys(ctx: StepContext, kids: Iterable[str], hsm: NamedKeyStore) -> TargetKeys:
     """Return the versions of the keys in `kids` on an HSM; `versions` is None if a read fails."""
     try:
         return await with_lengths(ctx, await read_target_keys(ctx, kids, hsm))

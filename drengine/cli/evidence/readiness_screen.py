@@ -15,8 +15,8 @@ from drengine.common.text import format_count, one_line
 from drengine.estate.check_findings import (
     PROTECTION,
     Acceptable,
+    CheckFinding,
     FindingGroup,
-    Todo,
     find_unanswered_reads,
     group_findings,
 )
@@ -60,13 +60,13 @@ def format_details(readiness: HsmReadiness, layout: Layout) -> list[str]:
     return layout.text(*lines, *(f"· {remark}" for remark in readiness.known))
 
 
-def _split_findings(readiness: HsmReadiness) -> tuple[list[Todo], list[FindingGroup]]:
+def _split_findings(readiness: HsmReadiness) -> tuple[list[CheckFinding], list[FindingGroup]]:
     """Return the reads that a lost region may explain, and the other findings by cause."""
     unanswered = find_unanswered_reads(readiness.todo, readiness.last.subjects)
     return unanswered, group_findings(todo for todo in readiness.todo if todo not in unanswered)
 
 
-def _format_unanswered(unanswered: Sequence[Todo]) -> Iterator[str]:
+def _format_unanswered(unanswered: Sequence[CheckFinding]) -> Iterator[str]:
     """Yield one line for all these findings, because nobody can work in a region that is down."""
     if unanswered:
         yield (
@@ -111,7 +111,7 @@ def _format_cause(
             yield from _split_remedy(remedy)
 
 
-def _describe(finding: Todo, checked_ms: int) -> str:
+def _describe(finding: CheckFinding, checked_ms: int) -> str:
     """Return a finding's line, with the day on which it was first found unless that is today."""
     mark = "✗" if finding.stops else "⚠"
     first_day = utc(finding.since_ms)[:10]

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from drengine.ceremony.register.readiness import SAME_PERSON
 from drengine.cli import output
 from drengine.cli.asking import (
     ask,
@@ -26,17 +27,24 @@ from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
-from drengine.common.errors import InputError, KitUnavailable, UsageError
+from drengine.common.errors import GuardError, InputError, KitUnavailable, UsageError
 from drengine.common.files import read_file, typed_path
 from drengine.common.shell import command
 from drengine.common.text import one_line
+from drengine.engine.trust.signatures import Signer
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit import manage_people, publish
 from drengine.kit.config_file import require_unambiguous
 from drengine.kit.format.members import JoinRequest, is_admitted
 from drengine.kit.format.version import OPERATOR, OWNER, Content, Version
-from drengine.kit.identity import create_job_key, job_key_file, read_identity
+from drengine.kit.identity import (
+    Identity,
+    create_job_key,
+    job_key_file,
+    list_earlier_identities,
+    read_identity,
+)
 from drengine.kit.join import submit
 from drengine.kit.kit import Kit
 from drengine.kit.leavers import list_holdings
@@ -210,26 +218,52 @@ def _apply_options(
         InputError: `--sign` names no open proposal.
     """
     people_changes = _parse_people_changes(kit, changes, roles, asks=asks)
-    owner = publish.require_owner(kit.content, person.require_identity().key.keyid)
+    identity = _choose_owner_identity(kit, person.require_identity())
+    owner = publish.require_owner(kit.content, identity.key.keyid)
+    open_key = partial(person.signer, identity)
     if changes["withdraw"]:
         # Proposing the unchanged content replaces this owner's earlier proposal.
-        publish.propose(kit, kit.content, person.signer(person.require_identity()))
+        publish.propose(kit, kit.content, open_key())
         output.say_to_stderr("✓ You have no open proposal now.")
     if proposal_id := changes["sign"].strip().lower():
         matches = [proposal for proposal in _signable_proposals(kit) if proposal.id == proposal_id]
         if not matches:
             raise InputError(f"there is no open proposal {proposal_id}", hint="drengine people")
-        _countersign(kit, person, matches[0], asks=asks)
+        _countersign(kit, open_key, matches[0], asks=asks)
     if changes["new_job_key"]:
         people_changes.job_key = create_job_key(kit.home)
     if not people_changes:
         return
-    is_signed = _sign(kit, person, owner, people_changes, asks=asks)
+    is_signed = _sign(kit, open_key, owner, people_changes, asks=asks)
     if is_signed and people_changes.job_key:
         path = job_key_file(kit.home, people_changes.job_key)
         output.say_to_stderr(
             f"When the change is in effect, give the daily job its new key: {path}"
         )
+
+
+def _choose_owner_identity(kit: Kit, identity: Identity) -> Identity:
+    """Return the identity to sign with: until an owner's new key is admitted, their earlier one.
+
+    Raises:
+        GuardError: the person is an owner, but the key that the kit knows isn't on this machine.
+    """
+    people = kit.content.people
+    member = people.find_person(identity.name)
+    if member not in people.with_role(OWNER) or people.signer_in_role(identity.key.keyid, OWNER):
+        return identity
+    for earlier in list_earlier_identities(kit.home, identity.name):
+        if people.signer_in_role(earlier.key.keyid, OWNER):
+            notice = "Your new key isn't admitted yet, so you sign with your old key and passphrase"
+            fallback = "If you can't open that key, other owners must sign."
+            output.say_wrapped([f"{notice}: {earlier.key_file}", fallback], err=True)
+            return earlier
+    raise GuardError(
+        "your new key isn't admitted yet, so it can't sign; nothing was changed",
+        hint="Have another owner admit it. If their proposal then needs your signature:\n"
+        "  drengine join --key OLD_KEY_FILE\n  drengine people\n"
+        f"  {command('drengine join --key {}', identity.key_file)}\n{publish.IF_OWNERS_HAVE_LEFT}",
+    )
 
 
 def _parse_people_changes(
@@ -293,8 +327,9 @@ def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[G
 
     No one is admitted while a newer version of the kit still lacks its second signature.
     """
+    open_key = partial(person.signer, person.require_identity())
     for proposal in _signable_proposals(kit):
-        if proposal.by != owner and _countersign(kit, person, proposal, asks=True):
+        if proposal.by != owner and _countersign(kit, open_key, proposal, asks=True):
             break
     if kit.is_held_back:
         return
@@ -314,7 +349,7 @@ def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[G
     for name in dict.fromkeys(request.name for request in requests):
         _ask_to_admit(kit, people_changes, name, requests, known_roles(gates))
     if people_changes:
-        _sign(kit, person, owner, people_changes, asks=True)
+        _sign(kit, open_key, owner, people_changes, asks=True)
 
 
 def _ask_to_admit(
@@ -356,7 +391,12 @@ def _confirm_changes(title: str, before: Content, after: Content, *, asks: bool)
 
 
 def _sign(
-    kit: Kit, person: TerminalPerson, owner: str, wishes: manage_people.PeopleChanges, *, asks: bool
+    kit: Kit,
+    open_key: Callable[[], Signer],
+    owner: str,
+    wishes: manage_people.PeopleChanges,
+    *,
+    asks: bool,
 ) -> bool:
     """Show the changes in `wishes`, and sign them as a new version of the kit or as a proposal.
 
@@ -370,7 +410,7 @@ def _sign(
         return False
     if not _confirm_changes("Changes:", kit.content, content, asks=asks):
         return False
-    if publish.publish(kit, wishes.apply, person.signer(person.require_identity())):
+    if publish.publish(kit, wishes.apply, open_key()):
         output.say_to_stderr(
             "⏸ Not in effect yet. A second owner must sign it with: drengine people"
         )
@@ -380,13 +420,13 @@ def _sign(
 
 
 def _countersign(
-    kit: Kit, person: TerminalPerson, proposal: publish.VersionProposal, *, asks: bool
+    kit: Kit, open_key: Callable[[], Signer], proposal: publish.VersionProposal, *, asks: bool
 ) -> bool:
     """Sign another owner's proposal; return False if this owner declines."""
     base = publish.content_before(kit, proposal)
     if not _confirm_changes(f"{proposal.by} proposes:", base, proposal.version.content, asks=asks):
         return False
-    publish.countersign(kit, proposal, person.signer(person.require_identity()))
+    publish.countersign(kit, proposal, open_key())
     output.say_to_stderr(f"✓ Signed version {proposal.version.number} of the recovery kit.")
     return True
 
@@ -449,7 +489,8 @@ def _format_kit_state(listing: dict[str, Any]) -> Iterator[str]:
     yield from (f"⚠ {text[0].upper()}{text[1:]}." for text in listing["advice"])
     for name, standing in (listing["uncounted_custodians"] or {}).items():
         yield f"⚠ {name} doesn't count for a quorum: {manage_people.describe_standing(standing)}."
-        yield "  The custodian runs: drengine join --custodian-key FILE --sd-file FILE"
+        who = "A successor takes one key, and" if standing == SAME_PERSON else "The custodian"
+        yield f"  {who} runs: drengine join --custodian-key FILE --sd-file FILE"
     for holding in listing["still_held"]:
         yield "⚠ {name} {text}:\n  {command}".format_map(holding)
     for name in listing["need_operator_role"]:

@@ -4,4 +4,5 @@
 prints the loss, and `options_screen` lays out what `describe_options` has chosen to say. `operator`
 drives the runs, `answers` asks during a run without a kit, and `show_end` prints the result.
 `vault` and `lost_primary` offer the incidents that have one run, and need no HSM.
+`outages` names what else is down, and `saved_result` keeps an earlier result from hiding that.
 """

@@ -28,7 +28,7 @@ from drengine.ceremony.domain_file import read_domain_file, split_reference
 from drengine.ceremony.session.combine import KeySource, combine
 from drengine.ceremony.workers import hardening
 from drengine.cli import output
-from drengine.cli.asking import open_question, repeat_until_valid, show_mistake, undisturbed
+from drengine.cli.asking import open_question, repeat_until_valid, reserve_screen, show_mistake
 from drengine.cli.ceremony.combine import one_machine_transcript
 from drengine.cli.ceremony.key_questions import unlock_key
 from drengine.cli.custodians import prompts
@@ -648,7 +648,7 @@ class _Prompt:
         hidden[tty.LFLAG] &= ~termios.ECHO
         termios.tcsetattr(sys.stdin, termios.TCSANOW, hidden)
         try:
-            with undisturbed():
+            with reserve_screen():
                 secret = self._read_line(question)
         finally:
             termios.tcsetattr(sys.stdin, termios.TCSANOW, settings)

@@ -378,7 +378,7 @@ def _turn_to_failovers(
     planner: TerminalPlanner, request: RecoverRequest, error: DrError, *, may_start: bool
 ) -> int | None:
     """If nothing needs a recovery, go on with an earlier lost primary; None if there is no work."""
-    from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
+    from drengine.cli.recover.lost_primary import offer_failback  # noqa: PLC0415
 
     watch = request.watch
     if watch is None or watch.tenant is None or watch.focus.stores:
@@ -389,7 +389,7 @@ def _turn_to_failovers(
     may_ask = may_start and not planner.has_start_flag
     # A search that has found no HSM has nothing to add to the state of those groups.
     is_answer = isinstance(error, InputError) and not watch.focus.named
-    return offer_way_home(_create_operator(planner), request, may_ask=may_ask, is_answer=is_answer)
+    return offer_failback(_create_operator(planner), request, may_ask=may_ask, is_answer=is_answer)
 
 
 def _create_operator(planner: TerminalPlanner) -> TerminalOperator:
@@ -456,9 +456,9 @@ def _recover_hsm(operator: TerminalOperator, request: RecoverRequest, *, is_new:
     # A primary may have been lost since that recovery. Its way back comes before a saved result.
     is_saved_result = bool(session.runs and operator.outages and not operator.outages.has_driven)
     if is_saved_result and operator.outages:
-        from drengine.cli.recover.lost_primary import offer_way_home  # noqa: PLC0415
+        from drengine.cli.recover.lost_primary import offer_failback  # noqa: PLC0415
 
-        code = offer_way_home(operator, request, may_ask=request.is_attended)
+        code = offer_failback(operator, request, may_ask=request.is_attended)
         if code is not None and operator.outages.has_driven:
             return code
     return operator.show_end(session)

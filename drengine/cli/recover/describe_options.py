@@ -393,32 +393,32 @@ def _describe_consumers(
 ) -> str:
     """Return who stays without a key, or may; and that nobody does only if that is known."""
     coverage = outcome.option.coverage
-    doubts = []
-    for doubt, names in (pair for pair in list_doubts(outcome) if pair[0] != omitted):
+    caveats = []
+    for caveat, names in (pair for pair in list_caveats(outcome) if pair[0] != omitted):
         is_whole = in_full or len(names) <= _MOST_NAMES
-        doubts.append(
-            f"{doubt}: {format_names(names) if is_whole else abbreviate(names, _NAMES_WIDTH)}"
+        caveats.append(
+            f"{caveat}: {format_names(names) if is_whole else abbreviate(names, _NAMES_WIDTH)}"
         )
     if not coverage.has_source:
-        doubts.append("their keys weren't compared with a backup yet")
+        caveats.append("their keys weren't compared with a backup yet")
     elif coverage.unconfirmed:
         count = format_count(len({key.user for key in coverage.unconfirmed}), "consumer")
         keys = format_names([*map(str, coverage.unconfirmed)])
-        doubts.append(f"the backup may lack the key of {keys if in_full else count}")
+        caveats.append(f"the backup may lack the key of {keys if in_full else count}")
     # If the groups only fail over, the consumers in the lost region stay down.
-    if not (doubts or outcome.option.only_fails_over) and users.found and outcome.at_risk.is_empty:
+    if not (caveats or outcome.option.only_fails_over) and users.found and outcome.at_risk.is_empty:
         # A deleted HSM can't be read, and 'terraform destroy' removes keys and roles first.
         is_unread = outcome.option.runbook == UNDELETE
         condition = ", unless keys or roles were deleted, too" if is_unread else ""
         return f"all known consumers ({users.known}) get their key{condition}"
-    return "; ".join(doubts) if users.known or doubts or list_doubts(outcome) else "none found"
+    return "; ".join(caveats) if users.known or caveats or list_caveats(outcome) else "none found"
 
 
-def list_doubts(outcome: OptionOutcome) -> list[tuple[str, Sequence[str]]]:
+def list_caveats(outcome: OptionOutcome) -> list[tuple[str, Sequence[str]]]:
     """Return each reason why an option may leave consumers without a key, with their names."""
     at_risk = outcome.at_risk
     unconfirmed = [name for name in at_risk.unconfirmed if name not in at_risk.scripted]
-    doubts = {
+    caveats = {
         "Left without a key": at_risk.certain,
         "Waiting for a manual repair": at_risk.needing_people,
         "Cause not found": at_risk.unexplained,
@@ -432,7 +432,7 @@ def list_doubts(outcome: OptionOutcome) -> list[tuple[str, Sequence[str]]]:
         f"Not switched or revalidated until {PROTECT}": at_risk.postponed,
         "After the run, check manually that these have their key": at_risk.manual,
     }
-    return [(doubt, names) for doubt, names in doubts.items() if names]
+    return [(caveat, names) for caveat, names in caveats.items() if names]
 
 
 def _describe_catch(option: RecoveryOption, *, has_rivals: bool) -> str:

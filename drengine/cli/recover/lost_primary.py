@@ -1,4 +1,4 @@
-"""Offer and continue the failover of groups whose primary doesn't respond, and the way back."""
+"""Offer and continue the failover of groups whose primary doesn't respond, and their failback."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.common.text import format_names, one_line
 from drengine.estate.azure_resources import FailoverGroup
-from drengine.estate.recovery.region_stages import WayHome
+from drengine.estate.recovery.region_stages import Failback
 from drengine.estate.recovery.rows import abbreviate
 from drengine.present.outages import TenantOutage
 from drengine.present.watch import TenantWatch
 from drengine.recover.incident.failover_runs import (
+    find_open_failback,
     find_open_failovers,
-    find_open_way_home,
     list_failover_plans,
 )
 from drengine.recover.incident.lost_primary import (
@@ -254,7 +254,7 @@ def _cancel_if_needless(operator: TerminalOperator, plan: Plan) -> bool:
     return True
 
 
-def offer_way_home(
+def offer_failback(
     operator: TerminalOperator, request: RecoverRequest, *, may_ask: bool, is_answer: bool = False
 ) -> int | None:
     """Say which groups are still away after a lost primary, and offer those that can fail back.
@@ -272,7 +272,8 @@ def offer_way_home(
         reporter.warning(one_line(f"⚠ {state} It can't fail back yet: {moved.obstacle}"))
     regions = {str(plan.root.inputs.get("region")) for plan in plans.values()}
     for region in sorted(regions - {moved.region for moved in away if moved.obstacle}):
-        if may_ask and (run := find_open_way_home(home, request.run_class, region)):
+        run = find_open_failback(home, request.run_class, region)
+        if run and may_ask:
             reporter.notice(f"The failback to {region} hasn't ended (run {run}).")
             is_wanted = operator.agrees("Continue it?", unattended=False)
             return drive_and_record(operator, run) if is_wanted else 0
@@ -283,16 +284,16 @@ def offer_way_home(
     if not ready:
         return None
     region = ready[0].location
-    way = WayHome(region, groups=[group for group in ready if group.location == region])
-    ids = [group.id for group in way.groups]
+    failback = Failback(region, groups=[group for group in ready if group.location == region])
+    ids = [group.id for group in failback.groups]
     if not may_ask:
         inputs = ["--input", f"to={region}", "--input", f"failover_groups={','.join(ids)}"]
         plan = "drengine plan {} --class {} {} --out plan.json"
-        names = format_names([group.name for group in way.groups])
+        names = format_names([group.name for group in failback.groups])
         plan = command(plan, PLANNED_FAILOVER, request.run_class, inputs)
         reporter.notice(f"{names} can fail back to {region}: {plan}")
         return None
-    output.say_wrapped(way.describe(), err=True)
+    output.say_wrapped(failback.describe(), err=True)
     if not operator.agrees(f"Fail back to {region} now?", unattended=False):
         return 0
     values: dict[str, Json] = {"failover_groups": [*ids], "to": region}

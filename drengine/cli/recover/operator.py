@@ -110,11 +110,11 @@ class TerminalOperator(TerminalPlanner):
             return True
         return ask_choice(f"{question} [y/N]", "y", "yes", "n", "no").startswith("y")
 
-    def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
+    def keeps_run(self, run: RunId, reason: str, *, may_retry: bool) -> bool:
         """Ask what to do with an open run; return True to continue it, or False to cancel it.
 
         Parameters:
-            doubt: the reason for asking, which completes the sentence "Run ID …".
+            reason: the reason for asking, which completes the sentence "Run ID …".
             may_retry: with `--start`, the run is continued without a question.
 
         Raises:
@@ -124,7 +124,7 @@ class TerminalOperator(TerminalPlanner):
             return True
         if self.can_ask:
             lines = [
-                f"Run {run} {doubt}.",
+                f"Run {run} {reason}.",
                 "continue: resume that run, with its original inputs.",
                 "cancel: end that run, and plan again. That undoes nothing.",
                 "To check first which options are possible, exit and add --out plan.json.",
@@ -135,7 +135,7 @@ class TerminalOperator(TerminalPlanner):
                 return answer == "continue"
         choices = "To continue it: drengine resume {}\nTo end it: drengine cancel {} --reason TEXT"
         hint = f"{command(choices, run, run)}\nThen run this command again. {_NEW_HINT}"
-        raise GuardError(f"run {run} {doubt}; nothing was changed", hint=hint)
+        raise GuardError(f"run {run} {reason}; nothing was changed", hint=hint)
 
     def skips_checks(self, run: RunId, checks: Sequence[str]) -> bool:
         """Ask whether to skip failed service checks (True) or repeat them, as `--start` does.

@@ -29,8 +29,8 @@ def list_unconfirmed(rows: Sequence[ResourceRow], tenant: TenantReading | None) 
     if tenant is None:
         return names
     unread = set(map(str.lower, list_unread(tenant)))
-    found = {user.consumer.name.lower() for user in tenant.users}
-    return names & unread | (names - found if tenant.errors else set())
+    listed = {user.consumer.name.lower() for user in tenant.users}
+    return names & unread | (names - listed if tenant.errors else set())
 
 
 def with_present(

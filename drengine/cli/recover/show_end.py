@@ -75,8 +75,8 @@ def show_end(
         output.say_wrapped([*down.lines, *(f"Next: {line}" for line in down.next_commands)])
         return
     steps = [] if has_failed else _list_next_steps(session, protection, overview.jobs)
-    if session.way_home and not has_failed:
-        offer = f"offers to fail back to {session.way_home.region}"
+    if session.failback and not has_failed:
+        offer = f"offers to fail back to {session.failback.region}"
         where = "" if session.request.kit else ", on this machine"
         steps.append(f"{continue_command()}   # {offer}{where}")
     if init_command and not has_failed:
@@ -132,7 +132,7 @@ def _describe_stage(session: RecoverySession, protection: Protection) -> str:
     """Return the stage of a lost region, and the one that follows; empty for other incidents."""
     if region := protection.awaited.region:
         return f"{Stage.PROTECT.position}. The next one begins when {region} is back."
-    if session.way_home:
+    if session.failback:
         return f"{Stage.REGION_BACK.position}. The last one is to {Stage.FAIL_BACK.value}."
     return ""
 

@@ -27,9 +27,9 @@ from drengine.engine.state.run import RunStatus
 from drengine.estate.access.chain import Link, Repairer
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.left_out import LeftOut
-from drengine.estate.access.vault_doubts import advise_on_doubts
+from drengine.estate.access.vault_unread import advise_on_unread_links
 from drengine.estate.consumers.kinds import kind_of
-from drengine.present.outages import OutageKind, StoreName
+from drengine.present.outages import KeyStoreName, OutageKind
 from drengine.present.watch import TenantWatch
 from drengine.recover.incident.changed_inputs import describe_ended_exclusion, keep_exclusions
 from drengine.recover.incident.open_repairs import find_open_repairs, read_last_inputs
@@ -58,7 +58,7 @@ def recover_vault(
     """Continue the open repair of a vault, or else offer one; return the exit code."""
     home, reporter = operator.home, Terminal(operator.home)
     if request.watch:
-        request.watch.turn_to(StoreName(name, is_vault=True))
+        request.watch.turn_to(KeyStoreName(name, is_vault=True))
     run = find_open_repairs(home, request.run_class).get(name) if may_start else None
     if run:
         if not cancel_if_unwanted(home, operator, reporter, request, run, is_new=is_new):
@@ -85,7 +85,7 @@ def _offer_repair(
     refusal = _find_refusal(vault)
     if refusal and not vault.is_affected:
         turn_to_other_outage(request.watch, is_plain=False)
-        _refuse_if_silent(request.watch, StoreName(vault.name, is_vault=True))
+        _refuse_if_silent(request.watch, KeyStoreName(vault.name, is_vault=True))
     if operator.is_text:
         _show_loss(vault, request)
     if operator.is_text and (refusal or not may_start) and vault.diagnosis.chains:
@@ -120,14 +120,16 @@ def _offer_repair(
         if operator.asks_gates:  # the screen has said it
             skip_unsigned_warning(reporter)
         if not vault.diagnosis.causes:  # a revalidation may fail for a cause that wasn't read
-            output.say_wrapped(advise_on_doubts(vault.reading, vault.diagnosis, vault.principal))
+            output.say_wrapped(
+                advise_on_unread_links(vault.reading, vault.diagnosis, vault.principal)
+            )
     if operator.has_start_flag or _agrees(operator, vault, planned):
         return drive_and_record(operator, planned.plan)
     output.say(f"Nothing was started. Next: {show.continue_command()}   # to start the repair")
     return 0
 
 
-def _refuse_if_silent(watch: TenantWatch | None, vault: StoreName) -> None:
+def _refuse_if_silent(watch: TenantWatch | None, vault: KeyStoreName) -> None:
     """Raise `GuardError` if the tenant's reading shows that a vault doesn't respond."""
     if watch is None:
         return
@@ -163,7 +165,7 @@ def _find_refusal(vault: VaultState) -> GuardError | None:
         return GuardError(text, hint="\n".join(waits))
     problem = f"no consumer is known to lack a key of the vault {vault.name}; nothing was changed"
     unchecked = [f"Not checked: {format_names(vault.gaps)}"] if vault.gaps else []
-    advice = advise_on_doubts(vault.reading, vault.diagnosis, vault.principal)
+    advice = advise_on_unread_links(vault.reading, vault.diagnosis, vault.principal)
     hint = "\n".join(["A loss or a new role can take ten minutes to show.", *advice])
     return GuardError("\n".join([problem, *unchecked]), hint=hint)
 

@@ -1,21 +1,30 @@
 """Find out why consumers can't use their key. Start with `diagnose`.
 
-consumer -> its identity -> network -> HSM -> role -> key version
+consumer -> its identity -> network -> key store -> role -> key version
 
 reading      what was read; `actions/access` reads it
 chain        the result: links, causes and repairs
 reasons      what SQL's reason codes and key validations say
-identity, network, hsm, role, key
+identity, network, key_store, role, key
              the decision about each link, with its remedies
-occurrence   whether a loss is still the one whose repair was approved
-revocations  who has lost access on purpose
 key_roles    who may use a key, by the HSM's role assignments
 
-A Key Vault vault takes the HSM's place in the chain. Only two links have logic of their own:
+A key store is an HSM or a Key Vault vault. For a vault, only two links have logic of their own:
 
-vault_reading   what Resource Manager shows of it; `actions/vaults/read_vault` reads it
+vault_reading   what Resource Manager shows of it; `actions/vault_repair/read_vault` reads it
 vault, vault_role
                 the decisions about the vault itself, and about its policies and Azure roles
-vault_doubts    how people can settle what stays unread
+vault_unread    how people can settle what stays unread
 vault_requests  the requests that repair it, also as commands
+
+No repair may undo a revocation that was intended. From its acceptance to its end:
+
+kit/revocations                  reads what the kit's operators have accepted
+revocations                      decides who has lost access on purpose
+left_out                         says whom a plan leaves out, and why
+runs/drive/later_revocations     finds what was accepted after the plan was frozen
+occurrence                       decides whether a loss is still the one whose repair was approved
+actions/access/regained_access   warns of a repair that also gives a left-out consumer access
+actions/access/returned_access   finds the access that a restore or an undelete has brought back
+runs/past_checks/returned_access reports such access in the daily check
 """

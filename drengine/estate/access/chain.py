@@ -19,14 +19,14 @@ class Link(StrEnum):
 
     IDENTITY = "identity"
     NETWORK = "network"
-    HSM = "hsm"
+    KEY_STORE = "hsm"  # an HSM or a vault
     ROLE = "role"
     KEY = "key"
 
     @property
     def heading(self) -> str:
         """Its name on a screen."""
-        return "HSM" if self is Link.HSM else self.capitalize()
+        return "HSM" if self is Link.KEY_STORE else self.capitalize()
 
 
 class LinkState(StrEnum):
@@ -81,13 +81,13 @@ _LINK_OF_KIND: Final = {
     CauseKind.ENDPOINT: Link.NETWORK,
     CauseKind.DNS_RECORD: Link.NETWORK,
     CauseKind.UNREACHABLE: Link.NETWORK,
-    CauseKind.HSM_DELETED: Link.HSM,
-    CauseKind.HSM_GONE: Link.HSM,
-    CauseKind.HSM_INACTIVE: Link.HSM,
-    CauseKind.VAULT_DELETED: Link.HSM,
-    CauseKind.VAULT_SILENT: Link.HSM,
-    CauseKind.VAULT_UNKNOWN: Link.HSM,
-    CauseKind.GROUP_DELETED: Link.HSM,
+    CauseKind.HSM_DELETED: Link.KEY_STORE,
+    CauseKind.HSM_GONE: Link.KEY_STORE,
+    CauseKind.HSM_INACTIVE: Link.KEY_STORE,
+    CauseKind.VAULT_DELETED: Link.KEY_STORE,
+    CauseKind.VAULT_SILENT: Link.KEY_STORE,
+    CauseKind.VAULT_UNKNOWN: Link.KEY_STORE,
+    CauseKind.GROUP_DELETED: Link.KEY_STORE,
     CauseKind.OTHER_TENANT: Link.ROLE,
     CauseKind.NO_ROLE: Link.ROLE,
     CauseKind.ROLE_REFUSED: Link.ROLE,
@@ -194,7 +194,11 @@ class AccessCause:
     def is_only_of_others(self) -> bool:
         """Whether no known service has it. A run never waits for such a cause."""
         kinds = [kind_of(consumer.type) for consumer in self.consumers]
-        return bool(kinds) and self.link is not Link.HSM and not any(kind.key_use for kind in kinds)
+        return (
+            bool(kinds)
+            and self.link is not Link.KEY_STORE
+            and not any(kind.key_use for kind in kinds)
+        )
 
     def list_alternatives(self, *, in_full: bool = False) -> list[tuple[str, str]]:
         """Return the wider remedies, each as a sentence without its end, and a command."""
@@ -368,7 +372,7 @@ class Diagnosis:
 
     def name_link(self, link: Link) -> str:
         """Return a link's name on a screen."""
-        return "Vault" if link is Link.HSM and self.store == "vault" else link.heading
+        return "Vault" if link is Link.KEY_STORE and self.store == "vault" else link.heading
 
     @property
     def affected(self) -> list[AccessChain]:

@@ -25,9 +25,9 @@ from drengine.estate.access.chain import (
     LinkState,
     Repairer,
 )
-from drengine.estate.access.hsm import judge_hsm
 from drengine.estate.access.identity import judge_identity
 from drengine.estate.access.key import judge_key
+from drengine.estate.access.key_store import judge_key_store
 from drengine.estate.access.network import judge_network
 from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.access.reasons import link_of_code
@@ -44,7 +44,7 @@ def diagnose(reading: AccessReading) -> Diagnosis:
         return diagnose(replace(reading, vault=replace(vault, has_lost_grants=True)))
     causes = _collect_causes(reading, chains, LinkState.BROKEN)
     if not chains:
-        causes = judge_hsm(reading).causes
+        causes = judge_key_store(reading).causes
     certain = {cause.id for cause in causes}
     possible = _collect_causes(reading, chains, LinkState.UNREAD)
     possible = tuple(cause for cause in possible if cause.id not in certain)
@@ -64,15 +64,15 @@ def _judge_chain(reading: AccessReading, access: ConsumerAccess) -> AccessChain:
 
 
 def _judge_links(reading: AccessReading, access: ConsumerAccess) -> dict[Link, LinkResult]:
-    hsm = judge_hsm(reading)
+    hsm = judge_key_store(reading)
     if access.unread:
         # Its key and its identity may have changed since they were recorded.
         unread = LinkResult.unread(f"it can't be read: {access.unread.detail}")
-        return {**dict.fromkeys(Link, unread), Link.HSM: hsm}
+        return {**dict.fromkeys(Link, unread), Link.KEY_STORE: hsm}
     identity = judge_identity(reading, access)
     if hsm.state is LinkState.BROKEN:
         unread = LinkResult.unread(f"it can't be checked without the {reading.noun}")
-        return {**dict.fromkeys(Link, unread), Link.IDENTITY: identity, Link.HSM: hsm}
+        return {**dict.fromkeys(Link, unread), Link.IDENTITY: identity, Link.KEY_STORE: hsm}
 
     network, key = judge_network(reading, access), judge_key(reading, access)
     is_explained = LinkState.BROKEN in (network.state, key.state)

@@ -105,7 +105,9 @@ def _lost_identity_cause(
         if not may_use(reading, access, principal or "", key, recorded=False)
     ]
     if reading.vault is None:
-        commands += [f"{grant_prefix(reading.hsm_name, f'/keys/{key}')} {assignee}" for key in keys]
+        commands += [
+            f"{grant_prefix(reading.key_store_name, f'/keys/{key}')} {assignee}" for key in keys
+        ]
     elif reading.vault.live:
         commands += list_grant_commands(reading.vault.live, keys, principal or "", assignee)
     commands.append(_patch_command(consumer, _attach_body(consumer, identity, successor)))

@@ -111,7 +111,7 @@ def _as_certificate_cause(
         line = command(
             "az keyvault certificate set-attributes --vault-name {} -n {} --version {}"
             " --enabled true",
-            *(reading.hsm_name, version.name, version.version),
+            *(reading.key_store_name, version.name, version.version),
         )
     return replace(cause, problem=problem, remedy=remedy, command=line, repair=None)
 
@@ -135,7 +135,7 @@ def _reported_cause(reading: AccessReading, uri: str, report: SqlReport) -> Acce
 
 def _missing_cause(reading: AccessReading, key: KeyRead) -> AccessCause:
     """Return the cause for a version that isn't listed. Only a read shows that it was purged."""
-    name, hsm = key_name(key.uri), reading.hsm_name
+    name, hsm = key_name(key.uri), reading.key_store_name
     if reading.vault and (key.newest or key.purge_date == ""):
         return purged_cause(reading, reading.vault, key)
     if key.newest is not None:
@@ -204,7 +204,7 @@ def _operations_cause(reading: AccessReading, kid: str, permitted: Sequence[str]
         line = _change_command(reading, kid, ["--ops", *sorted(operations)])
     else:
         uri = f"https://{reading.host}/"
-        line = fixes.allow_operations(reading.hsm_name, version, operations, uri).commands[0]
+        line = fixes.allow_operations(reading.key_store_name, version, operations, uri).commands[0]
     return AccessCause(
         CauseKind.KEY_OPERATIONS,
         _subject(kid),
@@ -218,7 +218,13 @@ def _operations_cause(reading: AccessReading, kid: str, permitted: Sequence[str]
 def _change_command(reading: AccessReading, kid: str, options: Sequence[str]) -> str:
     return command(
         "az keyvault key set-attributes {} {} -n {} --version {} {}",
-        *(reading.name_option, reading.hsm_name, key_name(kid), key_and_version(kid)[1], options),
+        *(
+            reading.name_option,
+            reading.key_store_name,
+            key_name(kid),
+            key_and_version(kid)[1],
+            options,
+        ),
     )
 
 

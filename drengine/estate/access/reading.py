@@ -315,11 +315,11 @@ class AccessReading(Fact):
     Attributes:
         hsm, deleted_hsm, why_hsm_unknown: as in `HsmTrace`. If none is set, the HSM is gone.
         non_groups: further principals that are known not to be Entra groups, such as the operator.
-        vault: set if the keys are in a Key Vault vault. `hsm_name` and `host` are then its own, and
-            `hsm`, `roles` and `recorded` stay empty.
+        vault: set if the key store is a Key Vault vault. `hsm`, `roles` and `recorded` then stay
+            empty.
     """
 
-    hsm_name: str
+    key_store_name: str
     host: str
     read_ms: int
     hsm: HsmResource | None = None
@@ -354,7 +354,7 @@ class AccessReading(Fact):
         return self.vault.live if self.vault else self.hsm
 
     @property
-    def is_hsm_lost(self) -> bool:
+    def is_key_store_lost(self) -> bool:
         """Whether the HSM or the vault is known to serve no key."""
         if self.vault:
             return self.vault.deleted is not None

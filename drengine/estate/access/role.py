@@ -149,6 +149,6 @@ def _grant_cause(reading: AccessReading, access: ConsumerAccess, key: str) -> Ac
         f"{principal}:{scope}",
         f"the identity has no role on {scope}",
         remedy,
-        f"{grant_prefix(reading.hsm_name, scope)} {command('{}', principal)}",
+        f"{grant_prefix(reading.key_store_name, scope)} {command('{}', principal)}",
         grant if access.can_be_granted else None,
     )

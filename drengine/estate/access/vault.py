@@ -23,10 +23,11 @@ _WAIT_OUT: Final = (
 
 def judge_vault(reading: AccessReading, vault: VaultRead) -> LinkResult:
     """Return the state of the vault. One that isn't found is unknown, and never purged."""
-    name = reading.hsm_name
+    name = reading.key_store_name
     if vault.deleted:
         return LinkResult.broken(*_list_deletion_causes(name, vault.deleted))
-    if vault.live is None and (cause := _explain_absence(reading, vault)):
+    cause = _explain_absence(reading, vault) if vault.live is None else None
+    if cause:
         return LinkResult.unread(vault.why_unknown, cause)
     is_unanswered = bool(reading.keys) and all(map(_is_unanswered, reading.keys))
     if is_unanswered and _is_silent_for_sql(reading):
@@ -71,7 +72,7 @@ def _list_deletion_causes(name: str, deleted: DeletedVault) -> list[AccessCause]
 
 def _explain_absence(reading: AccessReading, vault: VaultRead) -> AccessCause | None:
     """Return what to ask the owners of a vault that wasn't found, if a consumer is down."""
-    name, exists = reading.hsm_name, any(key.newest for key in reading.keys)
+    name, exists = reading.key_store_name, any(key.newest for key in reading.keys)
     if not any(access.is_down for access in reading.consumers):
         return None
     if exists or any(key.unread and key.unread.barrier is Barrier.ROLE for key in reading.keys):
@@ -132,11 +133,11 @@ def purged_cause(reading: AccessReading, vault: VaultRead, key: KeyRead) -> Acce
 
     problem = f"the key {name} was purged, which may have been intended"
     remedy = "restore it from a key backup, if there is one and the purge was a mistake"
-    line = command("az keyvault key restore --vault-name {} -f FILE", reading.hsm_name)
+    line = command("az keyvault key restore --vault-name {} -f FILE", reading.key_store_name)
     if copy := next((copy for copy in vault.copies if copy.uri == key.uri), None):
         proof = "the same version id and thumbprint"
         if not copy.is_proved:
             proof = "the same version id, but SQL shows no thumbprint, so the copy is unproved"
         remedy = f"restore it from {copy.vault} if the purge was a mistake. That has {proof}"
-        line = copy_key_command(copy.vault, reading.hsm_name, name)
+        line = copy_key_command(copy.vault, reading.key_store_name, name)
     return AccessCause(CauseKind.KEY_PURGED, name, problem, remedy, line)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.text import format_count, format_names
 from drengine.estate.consumers.database_status import is_inaccessible
 from drengine.estate.consumers.key_validation import KeyValidation, describe_failure
@@ -141,14 +141,14 @@ class HsmRoster:
             restored, and doesn't count as lost.
     """
 
-    production: NamedHsm | None
-    lost: tuple[NamedHsm, ...] = ()
+    production: NamedKeyStore | None
+    lost: tuple[NamedKeyStore, ...] = ()
 
     def is_in_production(self, key_uri: str) -> bool:
         """Return whether a key is on the production HSM."""
         return self.production is not None and self.production.holds(key_uri)
 
-    def find_lost(self, key_uri: str) -> NamedHsm | None:
+    def find_lost(self, key_uri: str) -> NamedKeyStore | None:
         """Return the lost or replaced HSM that a key is on; None if it is anywhere else."""
         if self.is_in_production(key_uri):
             return None

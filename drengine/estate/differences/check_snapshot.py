@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
-from drengine.common.addresses import NamedHsm, hsm_name
+from drengine.common.addresses import NamedKeyStore, hsm_name
 from drengine.common.azure_ids import part_of_id
 from drengine.estate.complete_inventory import kept_resources
 from drengine.estate.consumers.key_users import principal_gaps_of
@@ -266,7 +266,7 @@ class Protected:
         )
 
 
-def protected_in(inventory: Inventory, hsm: NamedHsm, standby_ids: Iterable[str]) -> Protected:
+def protected_in(inventory: Inventory, hsm: NamedKeyStore, standby_ids: Iterable[str]) -> Protected:
     """Return the standbys, and the consumers and safeguards of an inventory that was just taken."""
     resources = {Resource(standby_id.lower(), STANDBY) for standby_id in standby_ids}
     other_protectors = {}

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import region_key
 from drengine.common.times import instant_ms, is_same_time
 from drengine.estate.complete_inventory import is_kept, kept_resources
@@ -282,11 +282,11 @@ def _compare_resources(recorded: Inventory, present: Inventory) -> _Results:
             yield Unknown(Topic.RESOURCES, resource.id)
 
 
-def named_hsm(inventory: Inventory) -> NamedHsm:
+def named_hsm(inventory: Inventory) -> NamedKeyStore:
     """Return the name and DNS suffix of an inventory's HSM."""
     hsm = inventory["hsm"]
     host = hsm.get("uri", "").partition("://")[2].partition("/")[0]
-    return NamedHsm(hsm["name"], host.partition(".")[2])
+    return NamedKeyStore(hsm["name"], host.partition(".")[2])
 
 
 def _protected_by(inventory: Inventory) -> Protected:

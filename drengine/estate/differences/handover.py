@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, cast
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.text import format_names
 from drengine.common.times import instant_ms, is_same_time
 from drengine.estate.differences import fixes
@@ -49,7 +49,7 @@ def with_served_before(previous: Inventory, former: Inventory) -> Inventory:
 def find_differences(
     previous: Inventory,
     inventory: Inventory,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     applications: Mapping[str, str] | None,
     *,
     is_closing: bool = False,
@@ -81,7 +81,10 @@ def find_differences(
 
 
 def _find_left_behind(
-    former: Inventory, inventory: Inventory, hsm: NamedHsm, applications: Mapping[str, str] | None
+    former: Inventory,
+    inventory: Inventory,
+    hsm: NamedKeyStore,
+    applications: Mapping[str, str] | None,
 ) -> Iterator[LostEntry]:
     """Yield what would be lost if both inventories were of one HSM."""
     is_renamed = former["hsm"]["name"].lower() != hsm.name.lower()
@@ -94,7 +97,7 @@ def _find_left_behind(
 
 
 def _compare_both_ways(
-    former: Inventory, previous: Inventory, inventory: Inventory, hsm: NamedHsm
+    former: Inventory, previous: Inventory, inventory: Inventory, hsm: NamedKeyStore
 ) -> Iterator[LostEntry]:
     """Yield the differences that would be ordinary changes on one HSM."""
 

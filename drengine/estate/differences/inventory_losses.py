@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.text import format_names
 from drengine.common.times import DAY_MS, instant_ms
 from drengine.estate.backup_folders import complete_folders, folder_time_ms, recorded_container
@@ -79,7 +79,7 @@ class LinkingConsumer:
     is_named: bool = False
 
 
-def list_consumers(inventory: Inventory, hsm: NamedHsm) -> Iterator[LinkingConsumer]:
+def list_consumers(inventory: Inventory, hsm: NamedKeyStore) -> Iterator[LinkingConsumer]:
     """Yield an inventory's managed instances and other consumers, with their keys on an HSM."""
     linked = [
         (
@@ -123,7 +123,7 @@ def list_consumers(inventory: Inventory, hsm: NamedHsm) -> Iterator[LinkingConsu
 def find_losses(
     previous: Inventory,
     inventory: Inventory,
-    hsm: NamedHsm,
+    hsm: NamedKeyStore,
     applications: Mapping[str, str] | None,
     *,
     is_handover: bool = False,
@@ -210,7 +210,7 @@ def _index_links(consumers: Iterable[LinkingConsumer]) -> dict[VersionId, list[L
     return links
 
 
-def _list_former_links(inventory: Inventory, hsm: NamedHsm) -> Iterator[LinkingConsumer]:
+def _list_former_links(inventory: Inventory, hsm: NamedKeyStore) -> Iterator[LinkingConsumer]:
     """Yield the HSM's consumers with their keys on each of its predecessors.
 
     A version that a recovery couldn't link remains linked only under the predecessor's name.
@@ -222,7 +222,7 @@ def _list_former_links(inventory: Inventory, hsm: NamedHsm) -> Iterator[LinkingC
 
 
 def _find_lost_keys(
-    previous: Inventory, inventory: Inventory, hsm: NamedHsm, *, is_recovered: bool
+    previous: Inventory, inventory: Inventory, hsm: NamedKeyStore, *, is_recovered: bool
 ) -> Iterator[LostEntry]:
     """Yield the versions that have vanished, have become unusable, or are linked and unusable.
 

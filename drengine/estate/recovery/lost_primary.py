@@ -46,10 +46,10 @@ def judge_secondary_key(
         store: the reading of its protector's HSM or vault, with this instance as the consumer.
     """
     option = "--vault" if store.vault else "--hsm"
-    recover = command("drengine recover {} {}", option, store.hsm_name)
+    recover = command("drengine recover {} {}", option, store.key_store_name)
     is_unreached = validation.why_untested or validation.failure in NETWORK_CODES
     if is_unreached and _is_silent(store):
-        problem = f"the TDE protector of {name} is in the {store.noun} {store.hsm_name}"
+        problem = f"the TDE protector of {name} is in the {store.noun} {store.key_store_name}"
         advice = _WAIT_FOR_VAULT if store.vault else f"The HSM comes first: {recover}"
         if validation.failure:
             return SecondaryKey(f"{problem}, which doesn't respond", f"{_CACHED_KEY} {advice}")
@@ -74,7 +74,7 @@ def judge_secondary_key(
 
 def _is_silent(store: AccessReading) -> bool:
     """Whether the store's data plane gave no response. A refusal is one."""
-    if store.is_hsm_lost:
+    if store.is_key_store_lost:
         return False  # the diagnosis says more
     failures = [key.unread for key in store.keys if key.unread]
     is_unanswered = any(read.barrier is Barrier.NETWORK or read.is_transient for read in failures)

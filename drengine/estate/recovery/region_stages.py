@@ -118,7 +118,7 @@ class RegionReturn:
 
 
 @dataclass(frozen=True, slots=True)
-class WayHome:
+class Failback:
     """What can fail back to a region that has returned.
 
     Attributes:

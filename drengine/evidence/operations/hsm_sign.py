@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from drengine.azure.blocking_calls import run_in_loop
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import InputFileError, NotAuthorized
 from drengine.common.files import write_whole
 from drengine.evidence.bundle.hsm_signature import (
@@ -53,7 +53,7 @@ async def _sign(home: Home, question: HsmSignRequest, sign_in: SignIn, reporter:
     """
     async with signed_in(home, sign_in, reporter) as session:
         check_identity(question.plan.cloud, session.identity, reporter)
-        uri = NamedHsm(question.target, session.identity.hsm_suffix).uri
+        uri = NamedKeyStore(question.target, session.identity.hsm_suffix).uri
         digest = bytes.fromhex(question.sha256)
         try:
             return await session.cloud.hsm(uri).sign(

@@ -27,9 +27,9 @@ from drengine.estate.check_findings import (
     RECOMMENDATION,
     STANDBY,
     Acceptable,
+    CheckFinding,
     FindingGroup,
     Recommendation,
-    Todo,
     group_findings,
 )
 from drengine.estate.complete_inventory import KEPT_RESOURCES, UNSEARCHED_USERS
@@ -180,12 +180,12 @@ class ReadinessCheck:
     hsm: str
     is_lab: bool
     at_ms: int
-    todo: tuple[Todo, ...]
+    todo: tuple[CheckFinding, ...]
     inventory: str = ""
     fine: tuple[str, ...] = ()
     known: tuple[str, ...] = ()
     ended_ms: int = 0
-    gaps: tuple[Todo, ...] | None = None
+    gaps: tuple[CheckFinding, ...] | None = None
     protected: str = ""
     is_recovery: bool = False
     has_unknowns: bool = False
@@ -227,7 +227,7 @@ class ReadinessCheck:
         """Whether the HSM under the name isn't the recorded one, or may not be."""
         return any(todo.rule == REPLACED for todo in self.todo)
 
-    def id_of(self, gap: Todo) -> str:
+    def id_of(self, gap: CheckFinding) -> str:
         """Return the id by which people accept `gap`, a finding that something can't be read.
 
         It is derived from the data that identifies the gap or, if there is none, from its message.
@@ -267,7 +267,7 @@ class HsmReadiness:
 
     hsm: str
     checks: tuple[ReadinessCheck, ...]
-    todo: tuple[Todo, ...]
+    todo: tuple[CheckFinding, ...]
     replaces: tuple[str, ...] = ()
     remarks: tuple[str, ...] = ()
     accepted: tuple[AcceptedFinding, ...] = ()
@@ -326,7 +326,7 @@ class HsmReadiness:
         last = self.last
         refreshed = {name for name, at_ms in refreshes.items() if at_ms > last.ended_ms}
 
-        def is_refreshed(todo: Todo) -> bool:
+        def is_refreshed(todo: CheckFinding) -> bool:
             standby = last.subjects.get(todo.message)
             return standby in refreshed if standby else names_standby(todo.message, refreshed)
 
@@ -336,7 +336,7 @@ class HsmReadiness:
             advice = (
                 "Find out why no later one has run: see the output of its cron job or pipeline."
             )
-            findings.insert(0, Todo(CHECK, text, advice, stops=True, since_ms=last.at_ms))
+            findings.insert(0, CheckFinding(CHECK, text, advice, stops=True, since_ms=last.at_ms))
         return replace(self, todo=tuple(findings))
 
     @property
@@ -477,7 +477,7 @@ class HsmReadiness:
         return [checked_days.get(date) or Day(date) for date in dates]
 
     @property
-    def past(self) -> list[tuple[Todo, int]]:
+    def past(self) -> list[tuple[CheckFinding, int]]:
         """The earlier findings that are gone, each with when it was last found; newest first."""
         last_found = {
             todo.identity: (todo, check.at_ms) for check in self.checks for todo in check.todo
@@ -501,11 +501,11 @@ def read_check(records: Iterable[Record]) -> ReadinessCheck:
     check that didn't reach its end gets a finding that says why it stopped.
     """
     first, *later_records = records
-    todo: list[Todo] = []
+    todo: list[CheckFinding] = []
     ok_messages: dict[str, None] = {}
     remarks: list[str] = []
     advice: list[str] = []
-    gaps: list[Todo] = []
+    gaps: list[CheckFinding] = []
     facts: list[Mapping[str, Any]] = []
     backup = ""
     unreadable_resources: dict[str, str] = {}
@@ -589,7 +589,7 @@ def placeholder_check(
     Its only finding says that the HSM has not been checked. `run` is the recovery's id.
     """
     text = f"{hsm} has not been checked since its recovery"
-    todo = Todo(CHECK, text, advice, stops=True, since_ms=at_ms)
+    todo = CheckFinding(CHECK, text, advice, stops=True, since_ms=at_ms)
     return ReadinessCheck(run, hsm, is_lab, at_ms, (todo,), ended_ms=at_ms, is_recovery=True)
 
 
@@ -598,15 +598,15 @@ def rename_advice(hsm: str) -> str:
     return f"Set source_hsm to {hsm} in the inputs of the daily check, and run it."
 
 
-def stopped_check(why: str, advice: str) -> Todo:
+def stopped_check(why: str, advice: str) -> CheckFinding:
     """Return the finding for a check that didn't reach its end."""
-    return Todo(CHECK, f"the check stopped: {why}", advice, stops=True)
+    return CheckFinding(CHECK, f"the check stopped: {why}", advice, stops=True)
 
 
-def _as_todo(finding: Any) -> Todo:
-    """Convert a finding, as the journal stores it, to a `Todo`."""
+def _as_todo(finding: Any) -> CheckFinding:
+    """Convert a finding, as the journal stores it, to a `CheckFinding`."""
     facts = finding.get("facts") or {}
-    return Todo(
+    return CheckFinding(
         finding["rule"],
         finding["message"],
         finding.get("advice", ""),
@@ -626,7 +626,7 @@ def compare_with_previous(check: ReadinessCheck, previous: ReadinessCheck | None
     since = {todo.identity: todo.since_ms for todo in previous.todo} if previous else {}
     since |= {(gap.rule, gap.message): gap.since_ms for gap in check.open_gaps or ()}
 
-    def with_date(todo: Todo) -> Todo:
+    def with_date(todo: CheckFinding) -> CheckFinding:
         dates = (since[identity] for identity in todo.identities if identity in since)
         return replace(todo, since_ms=next(dates, check.at_ms))
 
@@ -666,7 +666,7 @@ def _open_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> tuple[
     return tuple(gaps.values())
 
 
-def _new_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> list[Todo]:
+def _new_gaps(check: ReadinessCheck, previous: ReadinessCheck | None) -> list[CheckFinding]:
     """Return the unchecked scopes (gaps) of this check that the last complete check didn't have.
 
     The result is empty without such an earlier check, because the first one is the baseline.

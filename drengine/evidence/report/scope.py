@@ -114,7 +114,9 @@ def list_done_steps(runs: Sequence[EvidenceFacts]) -> list[DoneStep]:
                 place = (run.parent_step, step.id, title)
                 ends.setdefault(place, []).append((step.ended.at_ms, run.item))
     done = (
-        DoneStep(max(times)[0], title, sorted({item for _, item in times} - {"", parent_step}))
+        DoneStep(
+            max(times)[0], title, sorted({subject for _, subject in times} - {"", parent_step})
+        )
         for (parent_step, _, title), times in ends.items()
     )
     return sorted(done, key=lambda step: step.at_ms)

@@ -1,7 +1,7 @@
 """Decide which messages a scan's result needs, given what earlier runs have reported. Pure.
 
 An alarm ends only when its consumers were read again. Whatever rests on a failed read, such as a
-silent store, is a *doubt* until a second scan confirms it.
+silent store, is reported only after a second scan has confirmed it.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ class AlarmUpdate:
 
     Attributes:
         key: is new for each scan, and makes the ids of its messages.
-        confirmed: the `doubts` of the scan just before.
-        doubts: the subjects and consumers that need a second scan before they are reported.
+        confirmed: the `unconfirmed` of the scan just before.
+        unconfirmed: the subjects and consumers that need a second scan before they are reported.
         unread: the consumers that were readable, aren't now, and are in no outage.
     """
 
     state: AlarmState
     key: str
     confirmed: Collection[str] = ()
-    doubts: set[str] = field(default_factory=set)
+    unconfirmed: set[str] = field(default_factory=set)
     unread: set[str] = field(default_factory=set)
 
     def apply_failure(self, reason: str) -> None:
@@ -101,7 +101,7 @@ class AlarmUpdate:
         }
         if outage and news:
             if outage.kind is not OutageKind.NO_KEY and subject not in self.confirmed:
-                self.doubts.add(subject)
+                self.unconfirmed.add(subject)
                 return
             self._queue(messages.describe_outage(result, outage, self.key))
         elif earlier and not lasting:
@@ -116,10 +116,10 @@ class AlarmUpdate:
 
     def _report_unread(self, reasons: list[str], still_open: Collection[str]) -> None:
         new = self.unread - {*self.state.unknown}
-        self.doubts |= new - {*self.confirmed}
+        self.unconfirmed |= new - {*self.confirmed}
         reported = {row for row in self.state.unknown if row in still_open}
-        if new - self.doubts:
-            reported |= new - self.doubts
+        if new - self.unconfirmed:
+            reported |= new - self.unconfirmed
             self._queue(messages.describe_unknown(self._name(self.unread), reasons, self.key))
         self.state = replace(self.state, unknown=tuple(sorted(reported)))
 

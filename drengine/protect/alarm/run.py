@@ -77,9 +77,9 @@ def run_alarm(
             raise Locked("the last scan with these options is still running; nothing was read")
         job = _Job(home, sign_in, scope, ignored, addresses, path)
         update, outcome = job.scan_and_send(_load(path))
-        if update.doubts:
+        if update.unconfirmed:
             time.sleep(_CONFIRM_SECONDS)
-            update, outcome = job.scan_and_send(update.state, confirmed=update.doubts)
+            update, outcome = job.scan_and_send(update.state, confirmed=update.unconfirmed)
     if isinstance(outcome, DrError):
         raise outcome
     problems = [*job.problems.values(), *_check_secrets(addresses)]

@@ -18,7 +18,7 @@ from drengine.common.times import DAY_MS
 from drengine.common.unexpected import report_if_unexpected
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import Recommendation, Todo
+from drengine.estate.check_findings import CheckFinding, Recommendation
 from drengine.estate.consumers.key_users import CONSUMER_KEY
 from drengine.estate.differences.check_snapshot import Protected
 from drengine.estate.inventory import Inventory
@@ -130,7 +130,9 @@ def check_estate(
             signer = job_signer(job.home, kit.content.people, job_key_ref)
         except DrError as error:
             text = f"the inventory and this result aren't stored in the kit: {error.message}"
-            estate_findings.append(Todo("job-key", text, error.hint or "Correct --job-key."))
+            estate_findings.append(
+                CheckFinding("job-key", text, error.hint or "Correct --job-key.")
+            )
 
         # 4. Compare the resources with those of earlier checks, and store the inventory.
         with job.home.open() as store:
@@ -215,7 +217,7 @@ def _back_up_without_kit(job: CheckJob, file: ConfigFile, kit_error: DrError) ->
             f" tell whether an owner has signed {file.path.name}"
         )
         advice = "An owner runs 'drengine init', and commits drengine.lock with that file."
-        file_findings.append(Todo("unsigned", text, advice))
+        file_findings.append(CheckFinding("unsigned", text, advice))
     check = job.back_up(inputs, kit_error)
     check = compare_with_previous(replace(check, todo=(*check.todo, *file_findings)), None)
     readiness = HsmReadiness(check.hsm, (check,), check.todo)
@@ -245,7 +247,7 @@ def _back_up_and_check(job: CheckJob, kit: Kit, production: ProductionHsm) -> Re
             if finding.severity is Severity.INFO:
                 remarks.append(f"{finding.message}. {finding.advice}")
             else:
-                todo.append(Todo(finding.rule, finding.message, finding.advice))
+                todo.append(CheckFinding(finding.rule, finding.message, finding.advice))
     return replace(check, todo=tuple(todo), known=tuple(remarks))
 
 
@@ -333,7 +335,7 @@ def _name_temporary_roles(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
     return check
 
 
-def _other_kit_findings(kit: Kit, options: KitOptions) -> list[Todo]:
+def _other_kit_findings(kit: Kit, options: KitOptions) -> list[CheckFinding]:
     """Return a finding if `drengine.yaml` names another kit than the one this machine uses."""
     # `kit.file` is set if the local file belongs to this kit.
     if kit.file or options.config_path is None:
@@ -343,7 +345,7 @@ def _other_kit_findings(kit: Kit, options: KitOptions) -> list[Todo]:
         "If the owners have started a new kit, run this once on this machine, with its words:"
         " drengine check --words WORDS. If not, undo the change of the file."
     )
-    return [Todo("other-kit", text, advice)]
+    return [CheckFinding("other-kit", text, advice)]
 
 
 def _inventory_remarks(store: JournalStore, check: ReadinessCheck) -> list[Recommendation]:
@@ -393,7 +395,7 @@ class AdvancePlanning:
     """
 
     kit: Kit
-    findings: list[Todo] = field(default_factory=list)
+    findings: list[CheckFinding] = field(default_factory=list)
     recommendations: list[Recommendation] = field(default_factory=list)
     forecast: Forecast | None = None
     plan: RecoveryPlan | None = None
@@ -447,5 +449,5 @@ class AdvancePlanning:
             report_if_unexpected(error)
             why = error.message if isinstance(error, DrError) else f"a bug: {type(error).__name__}"
             self.findings.append(
-                Todo(rule, f"{failure}: {why}", f"For details, run: {retry_command}")
+                CheckFinding(rule, f"{failure}: {why}", f"For details, run: {retry_command}")
             )

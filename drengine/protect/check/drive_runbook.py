@@ -15,7 +15,7 @@ from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.notes import DAILY_CHECK
 from drengine.engine.state.read_traits import traits_of_error
 from drengine.engine.state.run import RunStatus
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.evidence.report.readiness import ReadinessCheck, read_check, stopped_check
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
@@ -98,12 +98,16 @@ class CheckJob:
         # `gaps=None` means that the check didn't get as far as finding the unchecked scopes.
         return replace(check, todo=tuple(dict.fromkeys((finding, *check.todo))), gaps=None)
 
-    def back_up_other(self, kit: Kit, serving: ProductionHsm, description: str) -> list[Todo]:
+    def back_up_other(
+        self, kit: Kit, serving: ProductionHsm, description: str
+    ) -> list[CheckFinding]:
         """Back up an HSM other than the production HSM, and return what went wrong."""
         check = self._take_backup(_backup_inputs(kit, serving))
         prefix = f"the backup of {serving.hsm}, {description}"
         return [
-            Todo("serving-backup", f"{prefix}: {todo.message}", todo.advice, stops=todo.stops)
+            CheckFinding(
+                "serving-backup", f"{prefix}: {todo.message}", todo.advice, stops=todo.stops
+            )
             for todo in check.todo
         ]
 

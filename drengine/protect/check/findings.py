@@ -13,12 +13,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from drengine.azure.blocking_calls import run_in_loop
+from drengine.ceremony.register.readiness import SAME_PERSON
 from drengine.common.addresses import is_loopback
 from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.errors import DrError
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
-from drengine.estate.check_findings import Recommendation, Todo
+from drengine.estate.check_findings import CheckFinding, Recommendation
 from drengine.estate.consumers.kinds import POSTGRES_SERVER
 from drengine.estate.differences.check_snapshot import STANDBY, Protected
 from drengine.estate.hsm.roles import ADMINISTRATOR
@@ -39,7 +40,7 @@ from drengine.kit.format.hsm_succession import ProductionHsm
 from drengine.kit.kit import Kit
 from drengine.kit.local_copy import version_name
 from drengine.kit.lock import REWRITE_LOCK
-from drengine.kit.manage_people import enrolment_advice
+from drengine.kit.manage_people import enrolment_advice, warn_of_several_shares
 from drengine.kit.roles import gates_of, unfilled_roles
 from drengine.kit.runbooks import RunbookInUse, Runbooks
 from drengine.kit.storage import REHYDRATE, describe_archived
@@ -69,7 +70,7 @@ _MOVE_DATABASE: Final = (
 )
 
 
-def with_kit_remedy(kit: Kit, todo: Todo, subject: str = "") -> Todo:
+def with_kit_remedy(kit: Kit, todo: CheckFinding, subject: str = "") -> CheckFinding:
     """Return a finding of the runbook with a remedy for an estate that has a kit.
 
     The runbook knows only its inputs, so its own remedies don't mention the kit.
@@ -92,7 +93,9 @@ def with_kit_remedy(kit: Kit, todo: Todo, subject: str = "") -> Todo:
     lapsed = lapsed_custodians(kit)
     if todo.stops and subject and Lapse.UNVERIFIED in lapsed.values():  # their keys may still work
         todo = replace(todo, message=f"no quorum is confirmed: {subject}")
-    if todo.stops:
+    if warn_of_several_shares(kit.content) and (todo.stops or subject.startswith(SAME_PERSON)):
+        advice = f"A successor takes one key, runs '{_JOIN}', and is admitted: drengine people"
+    elif todo.stops:
         advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"
     elif subject == "not enrolled":
         advice = ". ".join([*enrolment_advice(kit.content), advice])
@@ -123,7 +126,7 @@ def point_to_tasks(check: ReadinessCheck, tasks: Sequence[Task]) -> ReadinessChe
     response to that switch.
     """
 
-    def with_task(todo: Todo) -> Todo:
+    def with_task(todo: CheckFinding) -> CheckFinding:
         # For a finding about a consumer without its key, this is the consumer's kind and name.
         consumer = check.subjects.get(todo.message)
         for task in reversed(tasks):
@@ -186,7 +189,7 @@ def safeguard_remarks(inventory: Inventory) -> Iterator[Recommendation]:
         )
 
 
-def people_findings(kit: Kit) -> Iterator[Todo]:
+def people_findings(kit: Kit) -> Iterator[CheckFinding]:
     """Yield a finding for each role that too few people have, and one about the domain file.
 
     The latter is yielded if no custodian has proved within the last year that they still have the
@@ -195,7 +198,7 @@ def people_findings(kit: Kit) -> Iterator[Todo]:
     for role, text, blocks in unfilled_roles(kit, gates_of(kit)):
         give_role = command("drengine people --role NAME={}", role)
         advice = f"A person runs 'drengine join'; then an owner runs: {give_role}"
-        yield Todo("roles", text, advice, stops=blocks)
+        yield CheckFinding("roles", text, advice, stops=blocks)
     sha256 = kit.content.domain.get("sha256")
     shown_at_ms = [
         custody.proof.at_ms for custody in custody_proofs(kit) if custody.domain == sha256
@@ -203,14 +206,14 @@ def people_findings(kit: Kit) -> Iterator[Todo]:
     if not shown_at_ms or kit.home.clock().now_ms() - shown_at_ms[-1] > YEAR_MS:
         when = f"since {utc(shown_at_ms[-1])[:10]}" if shown_at_ms else "yet"
         text = f"no custodian has shown the security domain file {when}"
-        yield Todo("domain-file", text, f"A rebuild needs it. A custodian runs: {_JOIN}")
+        yield CheckFinding("domain-file", text, f"A rebuild needs it. A custodian runs: {_JOIN}")
     else:
         end_ms = shown_at_ms[-1] + YEAR_MS
         date = KnownDate(DOMAIN_PROOF, "the security domain file", end_ms, _RENEW_PROOF, YEAR_MS)
         yield from date_warnings([date], kit.home.clock().now_ms(), kit.config.warn_before_ms)
 
 
-def restore_domain_file(kit: Kit) -> list[Todo]:
+def restore_domain_file(kit: Kit) -> list[CheckFinding]:
     """Put the stored security domain file back into the kit if the kit has lost it.
 
     The result has one finding if the file was lost, whether or not it could be put back.
@@ -222,30 +225,38 @@ def restore_domain_file(kit: Kit) -> list[Todo]:
     data = kit.get_object(sha256)
     if data is None:
         advice = "An owner stores it again: drengine init --store-domain --sd-file FILE"
-        return [Todo("kit-domain", text, f"{_WHO_DELETES} {advice}")]
+        return [CheckFinding("kit-domain", text, f"{_WHO_DELETES} {advice}")]
     kit.put_object(data)
     kit.flush()
     if kit.problem or kit.lacks_object(sha256):
         advice = "Correct the kit's other findings; the next check on this machine puts it back."
-        return [Todo("kit-domain", f"{text}, and couldn't be put back", advice)]
-    return [Todo("kit-domain", f"{text}; it was put back from this machine's copy", _WHO_DELETES)]
+        return [CheckFinding("kit-domain", f"{text}, and couldn't be put back", advice)]
+    return [
+        CheckFinding(
+            "kit-domain", f"{text}; it was put back from this machine's copy", _WHO_DELETES
+        )
+    ]
 
 
-def kit_findings(kit: Kit) -> Iterator[Todo]:
+def kit_findings(kit: Kit) -> Iterator[CheckFinding]:
     """Yield a finding for each problem that this command has had with the kit so far.
 
     The findings also say how `drengine.yaml` and `drengine.lock` differ from the kit.
     """
     if kit.problem:
-        yield Todo("kit", f"nothing is stored in the kit: {kit.problem.message}", kit.problem.hint)
+        yield CheckFinding(
+            "kit", f"nothing is stored in the kit: {kit.problem.message}", kit.problem.hint
+        )
     if kit.skipped:
         text = f"{format_count(len(kit.skipped), 'file')} of the kit can't be used"
         advice = "Find out who changed the kit; then restore or remove each file."
-        yield Todo("kit-files", f"{text}: {format_names(sorted(kit.skipped))}", advice)
+        yield CheckFinding("kit-files", f"{text}: {format_names(sorted(kit.skipped))}", advice)
     if kit.half_signed:
-        yield Todo("kit-release", f"the kit's {kit.half_signed.describe()}", SIGN_IT, stops=True)
+        yield CheckFinding(
+            "kit-release", f"the kit's {kit.half_signed.describe()}", SIGN_IT, stops=True
+        )
     if archived := kit.storage.archived_names():
-        yield Todo("kit-archived", describe_archived(archived), REHYDRATE)
+        yield CheckFinding("kit-archived", describe_archived(archived), REHYDRATE)
     if kit.deleted:
         numbers = [str(version.number) for version in kit.deleted]
         text = (
@@ -255,18 +266,18 @@ def kit_findings(kit: Kit) -> Iterator[Todo]:
         advice = "The next write to the kit puts them back."
         if any(version_name(version) in kit.skipped for version in kit.deleted):
             advice = "Remove the files that have their names; the next write then puts them back."
-        yield Todo("kit-versions", text, f"{advice} {_WHO_DELETES}")
+        yield CheckFinding("kit-versions", text, f"{advice} {_WHO_DELETES}")
     yield from _config_file_findings(kit)
 
 
-def _config_file_findings(kit: Kit) -> Iterator[Todo]:
+def _config_file_findings(kit: Kit) -> Iterator[CheckFinding]:
     """Yield a finding for each way that `drengine.yaml` or its lock file differs from the kit."""
     if kit.file is None or kit.is_held_back:  # the file may be newer than this machine's version
         return
     name = kit.file.path.name
     if kit.lock:
         if kit.lock.problem:
-            yield Todo("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
+            yield CheckFinding("kit-lock", f"{kit.lock.path.name} {kit.lock.problem}", REWRITE_LOCK)
         elif unusable := _secrets_without_lock(kit):
             text = (
                 f"{kit.lock.path.name} is missing, or lacks the version that {name} names: while"
@@ -277,16 +288,16 @@ def _config_file_findings(kit: Kit) -> Iterator[Todo]:
                 "An owner runs 'drengine people' in its folder, and commits the lock. Check that"
                 " .gitignore doesn't exclude it, as *.lock does."
             )
-            yield Todo("kit-lock", text, advice)
+            yield CheckFinding("kit-lock", text, advice)
     if why := _why_checkout_outdated(kit, kit.file.config.fingerprint):
         advice = "An owner runs 'drengine people' in its folder, and commits the updated files."
-        yield Todo("fingerprint", f"{name} or its lock is outdated: {why}", advice)
+        yield CheckFinding("fingerprint", f"{name} or its lock is outdated: {why}", advice)
     if kit.edits:
         text = f"{name} has changes that no owner has signed: {', '.join(kit.edits)}"
         if container := kit.effective_edits.get("container_url"):
             signed = kit.content.config.container_url
             text += f"; the backups go to {container}, not to the signed {signed}"
-        yield Todo("unsigned", text, "Undo them, or have an owner sign them: drengine init")
+        yield CheckFinding("unsigned", text, "Undo them, or have an owner sign them: drengine init")
 
 
 def _secrets_without_lock(kit: Kit) -> list[str]:
@@ -321,7 +332,7 @@ def _why_checkout_outdated(kit: Kit, fingerprint: str) -> str:
     return why_words_outdated(kit.chain, locked[-1].words) if locked else ""
 
 
-def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
+def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[CheckFinding]:
     """Yield a finding if a complete check didn't find the configured standby.
 
     A standby that earlier checks found and that is now missing gets no finding here, because it is
@@ -342,7 +353,7 @@ def standby_findings(kit: Kit, history: HsmHistory) -> Iterator[Todo]:
             "Build one: drengine explain mhsm-standby-build. An owner changes or removes 'standby'"
             " in drengine.yaml, and runs: drengine init"
         )
-        yield Todo("no-standby", f"the configured standby {name} was not found", advice)
+        yield CheckFinding("no-standby", f"the configured standby {name} was not found", advice)
 
 
 async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn) -> list[Finding]:
@@ -369,7 +380,7 @@ async def survival_findings(kit: Kit, production: ProductionHsm, sign_in: SignIn
         return [warn("kit-storage", text, error.hint)]
 
 
-def runbook_findings(kit: Kit) -> Iterator[Todo]:
+def runbook_findings(kit: Kit) -> Iterator[CheckFinding]:
     """Yield the problems of the company's own runbooks that are signed in the kit.
 
     A runbook may have unsigned changes, fail to load, lack an input's value or a program, or be
@@ -379,18 +390,18 @@ def runbook_findings(kit: Kit) -> Iterator[Todo]:
     for name, file in runbooks.signed.items():
         if has_unsigned_changes(kit, name):
             text = f"{file} has changed since it was signed, so runs still use the signed copy"
-            yield Todo("runbook-unsigned", text, f"Review the changes. {_THEN_SIGN}")
+            yield CheckFinding("runbook-unsigned", text, f"Review the changes. {_THEN_SIGN}")
         try:
             yield from _missing_inputs_and_programs(runbooks.find(name), file, kit)
         except DrError as error:
             text = f"the signed copy of {file} doesn't load: {error.message}"
-            yield Todo("runbook", text, f"{error.hint or 'Correct it.'} {_THEN_SIGN}")
+            yield CheckFinding("runbook", text, f"{error.hint or 'Correct it.'} {_THEN_SIGN}")
     if not runbooks.signed:
         return
     for name in shipped_runbook_names():
         for text in runbooks.usable(name).left_out:
             advice = f"Use 'extends', and give each of your own inputs a default. {_THEN_SIGN}"
-            yield Todo("runbook-child", text, advice)
+            yield CheckFinding("runbook-child", text, advice)
 
 
 def service_check_notes(kit: Kit) -> Iterator[str]:
@@ -460,12 +471,14 @@ def unshared_change_remarks(kit: Kit) -> Iterator[Recommendation]:
             yield from remark(f"{file} requires {approvals} approvals at {raised_step}", names)
 
 
-def _missing_inputs_and_programs(runbook: RunbookInUse, file: str, kit: Kit) -> Iterator[Todo]:
+def _missing_inputs_and_programs(
+    runbook: RunbookInUse, file: str, kit: Kit
+) -> Iterator[CheckFinding]:
     """Yield each input of a runbook that has no value, and each program that is missing here."""
     for spec in runbook.own_inputs:
         if not (spec.optional or spec.has_default or spec.name in kit.config.check):
             text = f"{file} has no value for the input '{spec.name}', so someone must type one"
-            yield Todo(
+            yield CheckFinding(
                 "runbook-input", text, f"Give it a default, or make it optional. {_THEN_SIGN}"
             )
     for step in runbook.steps():
@@ -474,7 +487,9 @@ def _missing_inputs_and_programs(runbook: RunbookInUse, file: str, kit: Kit) -> 
         variables: Any = step.with_.get("environment") or {}
         for program in missing_programs(step.with_, variables.get("PATH")):
             text = f"step '{step.id}' of {file} runs {program}, which this machine doesn't have"
-            yield Todo("runbook-program", text, "Install it here, and wherever you recover.")
+            yield CheckFinding(
+                "runbook-program", text, "Install it here, and wherever you recover."
+            )
 
 
 def with_fleet_database(
@@ -503,7 +518,7 @@ def with_fleet_database(
                     f"the fleet's database depends on {check.hsm}: the {resource.kind}"
                     f" {resource.name}"
                 )
-                todo.append(Todo("fleet-database", f"{text} uses its keys", _MOVE_DATABASE))
+                todo.append(CheckFinding("fleet-database", f"{text} uses its keys", _MOVE_DATABASE))
         if server:
             remarks += run_in_loop(_region_advice(job, server, check.hsm))
         elif not address.startswith("/"):  # a host name, such as an alias

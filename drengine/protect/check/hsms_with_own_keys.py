@@ -16,7 +16,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
 from drengine.common.text import format_names
 from drengine.estate.azure_resources import key_entry
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.differences import fixes
 from drengine.estate.differences.inventory_losses import list_lost_versions, version_id
 from drengine.estate.hsm.standby import StandbyState, standby_of
@@ -35,7 +35,7 @@ class HsmWithOwnKeys:
     """Such an HSM. `finding` names its versions that aren't already reported as lost, if any."""
 
     place: ProductionHsm
-    finding: Todo | None
+    finding: CheckFinding | None
 
 
 def find_hsms_with_own_keys(
@@ -69,7 +69,7 @@ def find_hsms_with_own_keys(
                 f" backup: {fixes.restore_key_command(production.hsm)}"
             )
             about = f"{production.hsm} {', '.join(names)}"
-            finding = Todo(f"{OWN_KEYS_RULE}{hsm}", text, advice, about=about)
+            finding = CheckFinding(f"{OWN_KEYS_RULE}{hsm}", text, advice, about=about)
         yield HsmWithOwnKeys(ProductionHsm(hsm, storage_after(kit, runs)), finding)
 
 

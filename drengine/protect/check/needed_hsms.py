@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from drengine.actions.key_use.key_users import find_users, is_outage
 from drengine.azure.blocking_calls import run_in_loop
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import DrError
 from drengine.common.text import format_names
 from drengine.evidence.report.readiness import ReadinessCheck
@@ -78,7 +78,7 @@ async def _search(kit: Kit, sign_in: SignIn, hsm: str) -> Stranded | None:
     """Return an HSM's consumers; None if none was found, but a lost region may hide one."""
     async with signed_in(kit.home, sign_in, only_reads=True) as session:
         search = await find_users(session.cloud, session.identity, hsm)
-        consumers = Stranded.of(NamedHsm(hsm, session.identity.hsm_suffix), search)
+        consumers = Stranded.of(NamedKeyStore(hsm, session.identity.hsm_suffix), search)
     if not consumers.ids and any(map(is_outage, search.errors.values())):
         return None
     return consumers

@@ -13,7 +13,7 @@ from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
 from drengine.common.times import utc_seconds
 from drengine.estate.azure_resources import HsmTrace
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.differences.replacement import REPLACEMENT_RULE
 from drengine.estate.hsm.lineage import Lineage, Since, Succession, lineage_of
 from drengine.estate.hsm.standby import standby_of
@@ -52,7 +52,7 @@ def list_replacements(lineage: Lineage, production: str) -> Iterator[Succession]
             yield event
 
 
-def judge_replacement_left(event: Succession, trace: HsmTrace) -> Todo | None:
+def judge_replacement_left(event: Succession, trace: HsmTrace) -> CheckFinding | None:
     """Return the finding for a replacement; None if it is deleted, or a standby has its name."""
     if trace.live is None and not trace.why_unknown:
         return None
@@ -68,7 +68,9 @@ def judge_replacement_left(event: Succession, trace: HsmTrace) -> Todo | None:
         "Find out who created it, and delete it only if nothing needs its keys. Until you accept"
         " this finding, the check backs it up if it has the permission."
     )
-    return Todo(f"{REPLACEMENT_RULE}{event.hsm}", text, advice, about=f"{event.since} {day}")
+    return CheckFinding(
+        f"{REPLACEMENT_RULE}{event.hsm}", text, advice, about=f"{event.since} {day}"
+    )
 
 
 def _back_up(job: CheckJob, kit: Kit, hsm: str) -> str:

@@ -8,7 +8,7 @@ from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.lineage import find_relatives
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.errors import DrError
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.differences.replacement import REPLACEMENT_RULE
 from drengine.estate.inventory import Inventory
 from drengine.host.connect import signed_in
@@ -27,7 +27,7 @@ from drengine.recover.planner.unknown_hsms import (
 
 def unknown_hsm_findings(
     kit: Kit, sign_in: SignIn, production: str, departed: Collection[str]
-) -> list[Todo]:
+) -> list[CheckFinding]:
     """Return a finding for each unknown HSM. Call this before today's inventory is stored."""
     try:
         inventory = newest_inventory(kit, production)
@@ -36,7 +36,7 @@ def unknown_hsm_findings(
     except DrError:
         return []  # the check's runbook has made the same reads, and reports their failure
     return [
-        Todo(
+        CheckFinding(
             f"{REPLACEMENT_RULE}unknown-{hsm.name}",  # an operator can accept these
             f"{hsm.describe()}, and this check doesn't back it up",
             "\n".join(hsm.advise(has_kit=True)),

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from drengine.actions.lookup.replacement import read_replacement
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_same_uri
 from drengine.common.gather import gather
 from drengine.common.shell import command
@@ -114,7 +114,7 @@ async def read_hsm(
     if not users:
         return replace(reading, histories={})
     histories = before.histories if before.hsm == name.lower() else {}
-    named = NamedHsm(name, access.host.partition(".")[2])
+    named = NamedKeyStore(name, access.host.partition(".")[2])
     chains = ChainReader(cloud, named, inventory, histories, ends_at, reading.accepted)
     access, restored = await gather(chains.read(access, users), chains.read_restored(hsm))
     return add_chains(reading, access, users, histories, restored)

@@ -15,7 +15,7 @@ from drengine.actions.access.read_hsm import read_keys, read_roles
 from drengine.actions.access.read_network import read_endpoint_faults
 from drengine.actions.inventory.read_endpoints import addresses_in
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_same_id
 from drengine.common.gather import each, gather
 from drengine.estate.access.chain import AccessChain, CauseKind
@@ -58,7 +58,7 @@ class ChainReader:
     """
 
     cloud: Cloud
-    hsm: NamedHsm
+    hsm: NamedKeyStore
     inventory: Inventory
     histories: Mapping[str, ChainHistory]
     ends_at: float

@@ -24,7 +24,7 @@ from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.run import RunStatus, StepStatus
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.backup_folders import BACKUP_CONTAINER
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.differences.check_snapshot import Protected
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.purpose import MARKS_STANDBY, Purpose, purpose_of, steps_that
@@ -398,7 +398,7 @@ class _LocalRuns:
         for check in reversed(self.checks):
             if check.hsm.lower() in predecessors and check.at_ms > readiness.last.at_ms:
                 text = f"the daily check still runs for {check.hsm}, which {hsm} has replaced"
-                finding = Todo("replaced", text, rename_advice(hsm), since_ms=check.at_ms)
+                finding = CheckFinding("replaced", text, rename_advice(hsm), since_ms=check.at_ms)
                 return replace(readiness, todo=(*readiness.todo, finding))
         return readiness
 

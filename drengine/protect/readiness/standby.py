@@ -11,7 +11,7 @@ from drengine.actions.key_use.key_users import find_users, raise_if_transient
 from drengine.actions.lookup.target import used_keys
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm, hsm_name
+from drengine.common.addresses import NamedKeyStore, hsm_name
 from drengine.common.errors import AzureError, DrError, InputError
 from drengine.common.gather import each
 from drengine.common.shell import command
@@ -83,7 +83,7 @@ async def read_standby(
             already in use.
         AzureError: the standby's keys can't be read, and its tag shows no need for a refresh.
     """
-    source = NamedHsm(source_name, where.hsm_suffix)
+    source = NamedKeyStore(source_name, where.hsm_suffix)
     listing = await cloud.hsms.listing()
     standbys = standbys_for(source.name, listing.entries)
     ready = list(_ready_standbys(standbys))

@@ -15,7 +15,7 @@ from drengine.common.errors import InputError
 from drengine.common.text import format_count
 from drengine.common.times import minutes
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import Todo, remove_request_ids
+from drengine.estate.check_findings import CheckFinding, remove_request_ids
 from drengine.estate.differences.check_snapshot import LOST_KEYS
 from drengine.estate.recovery.loss_forecast import (
     BLOCKED,
@@ -90,7 +90,7 @@ def _is_finding(row: LossForecast) -> bool:
     return row.state == BLOCKED and (row.loss != REGION_LOST or row.keys_back_ms is not None)
 
 
-def forecast_findings(table: Forecast) -> Iterator[Todo]:
+def forecast_findings(table: Forecast) -> Iterator[CheckFinding]:
     """Yield a finding for each loss whose recovery fails, or is slower than its objective."""
     for row in table.losses:
         advice = ". ".join(filter(None, (row.best_change.rstrip("."), _DETAILS)))
@@ -98,11 +98,11 @@ def forecast_findings(table: Forecast) -> Iterator[Todo]:
             rule = f"{RECOVERY_OPTION_RULE}{row.loss.replace(' ', '-')}"
             way = f" {row.way or 'recovery'}" if row.state == BLOCKED else ""
             about = f"{row.state}{way} {remove_request_ids('; '.join(row.obstacles))}"
-            yield Todo(rule, _summarize_row(row), advice, about=about)
+            yield CheckFinding(rule, _summarize_row(row), advice, about=about)
         elif row.is_too_slow_with_prompt_people:  # one slow night mustn't fail every later check
             text = f"if {row.loss}: the keys would take longer than the objective of"
             about = f"{row.loss} {row.objective_ms}"
-            yield Todo(
+            yield CheckFinding(
                 "what-if-time", f"{text} {minutes(row.objective_ms or 0)}", advice, about=about
             )
 
@@ -156,7 +156,7 @@ def last_readiness(home: Home, hsm: str, reporter: Reporter) -> HsmReadiness | N
         return None
 
 
-def with_findings(table: Forecast, findings: Sequence[Todo]) -> Forecast:
+def with_findings(table: Forecast, findings: Sequence[CheckFinding]) -> Forecast:
     """Return the table with each finding of the daily check as a risk in the rows it concerns.
 
     In a row whose recovery works, the first such finding's advice becomes the suggested change.
@@ -172,7 +172,7 @@ def with_findings(table: Forecast, findings: Sequence[Todo]) -> Forecast:
     return replace(table, losses=tuple(rows))
 
 
-def _concerns(finding: Todo, row: LossForecast) -> bool:
+def _concerns(finding: CheckFinding, row: LossForecast) -> bool:
     """Return whether a finding of the daily check affects the recovery option of a row."""
     if finding.rule == LOST_KEYS:  # a recovery from today's backup doesn't bring them back
         return finding.stops

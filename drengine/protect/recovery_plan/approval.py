@@ -10,7 +10,7 @@ from drengine.common.canonical_json import canonical, parse_strict, sha256_hex
 from drengine.common.errors import InputError
 from drengine.common.times import instant_ms, utc_seconds
 from drengine.engine.trust.signatures import Signer, sign_envelope
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.known_dates import PLAN_REVIEW, KnownDate
 from drengine.evidence.bundle.reviews import Review, read_review, why_not_trusted
 from drengine.kit.format.chain import why_words_outdated
@@ -51,7 +51,7 @@ class PlanApproval:
         end_ms = instant_ms(f"{self.review_by}T23:59:59Z") or 0
         return KnownDate(PLAN_REVIEW, "the recovery plan", end_ms, _REVIEW, end_ms - self.at_ms)
 
-    def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[Todo]:
+    def findings(self, substance: Mapping[str, Any], now_ms: int) -> list[CheckFinding]:
         """Return a finding for each way in which the signed plan or its card is out of date.
 
         It is out of date if a section of today's `substance` differs from the signed one, if its
@@ -61,13 +61,15 @@ class PlanApproval:
         findings = []
         if sections := ", ".join(name for name in changed if name != "card"):
             text = f"the signed recovery plan is out of date; changed since: {sections}"
-            findings.append(Todo("recovery-plan", text, _REVIEW))
+            findings.append(CheckFinding("recovery-plan", text, _REVIEW))
         if utc_seconds(now_ms)[:10] > self.review_by:
             text = f"the review of the recovery plan was due on {self.review_by}"
-            findings.append(Todo("recovery-plan-review", text, _REVIEW))
+            findings.append(CheckFinding("recovery-plan-review", text, _REVIEW))
         if self.card_outdated:
             text = f"the emergency card of the signed plan needs newer words: {self.card_outdated}"
-            findings.append(Todo("card", text, f"{_REVIEW}   # then replace every printed copy"))
+            findings.append(
+                CheckFinding("card", text, f"{_REVIEW}   # then replace every printed copy")
+            )
         return findings
 
 

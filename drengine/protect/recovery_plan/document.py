@@ -14,7 +14,7 @@ from drengine.common.errors import InputError, InputFileError
 from drengine.common.files import replace_file
 from drengine.common.times import utc_seconds
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.consumers.gaps import load_gaps, with_remedy
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.consumers.named_servers import NAMED_SERVER
@@ -77,7 +77,7 @@ class RecoveryPlan:
     forecast: Forecast | None
     ways: Sequence[RunbookInUse]
     drills: Sequence[tuple[int, str]]
-    findings: Sequence[Todo] | None
+    findings: Sequence[CheckFinding] | None
     keys: Sequence[KeyRow]
     approval: PlanApproval | None
     combiners: Sequence[str] = ()

@@ -36,8 +36,8 @@ from drengine.estate.known_dates import (
 from drengine.estate.recovery.rows import abbreviate
 from drengine.present.outages import OutageKind, TenantOutage, list_outages
 from drengine.present.reading import (
+    KeyStoreReading,
     KeyUser,
-    StoreReading,
     TenantReading,
     VaultPair,
 )
@@ -101,7 +101,7 @@ def list_findings(tenant: TenantReading) -> Iterator[ScanFinding]:
         yield from _pair_findings(pair)
 
 
-def _chain_findings(store: StoreReading) -> Iterator[ScanFinding]:
+def _chain_findings(store: KeyStoreReading) -> Iterator[ScanFinding]:
     diagnosis = store.diagnosis
     for cause in diagnosis.causes:
         yield _as_finding(store, cause, Level.BROKEN if diagnosis.chains else Level.WARNING)
@@ -117,7 +117,7 @@ def _chain_findings(store: StoreReading) -> Iterator[ScanFinding]:
             yield replace(finding, id=f"{finding.id}/{qualifier}")
 
 
-def identify_cause(store: StoreReading, cause: AccessCause) -> str:
+def identify_cause(store: KeyStoreReading, cause: AccessCause) -> str:
     """Return the id of the finding for a broken link's cause."""
     subject = cause.subject.rpartition("/")[2] if cause.subject.startswith("/") else cause.subject
     path = store.name if subject.lower() == store.name else f"{store.name}/{subject}"
@@ -130,19 +130,19 @@ def _digest(names: Sequence[str]) -> str:
 
 
 def _as_finding(
-    store: StoreReading, cause: AccessCause, level: Level, more: str = ""
+    store: KeyStoreReading, cause: AccessCause, level: Level, more: str = ""
 ) -> ScanFinding:
-    message = cause.text if cause.link is Link.HSM else f"{store.name}: {cause.text}"
+    message = cause.text if cause.link is Link.KEY_STORE else f"{store.name}: {cause.text}"
     advice = f"{cause.remedy[0].upper()}{cause.remedy[1:]}."
     if cause.kind in _REVOCATIONS:
         advice += " If access was revoked on purpose, ignore this finding instead."
     names = abbreviate([consumer.name for consumer in cause.consumers])
-    subject = f"{names} ({store.name})" if names and cause.link is not Link.HSM else ""
+    subject = f"{names} ({store.name})" if names and cause.link is not Link.KEY_STORE else ""
     finding_id = identify_cause(store, cause)
     return ScanFinding(finding_id, level, message + more, advice, cause.command, subject, cause)
 
 
-def _expiry_findings(store: StoreReading) -> Iterator[ScanFinding]:
+def _expiry_findings(store: KeyStoreReading) -> Iterator[ScanFinding]:
     """Yield the dates that are near. One that has passed is a cause in a chain."""
     for reading, kind, advice in (
         (
@@ -172,7 +172,7 @@ def _expiry_findings(store: StoreReading) -> Iterator[ScanFinding]:
                 yield ScanFinding(finding_id, Level.WARNING, todo.message, todo.advice, extend, key)
 
 
-def _safeguard_findings(store: StoreReading) -> Iterator[ScanFinding]:
+def _safeguard_findings(store: KeyStoreReading) -> Iterator[ScanFinding]:
     resource = store.in_use.store
     if resource is None:
         return
@@ -197,14 +197,14 @@ def _safeguard_findings(store: StoreReading) -> Iterator[ScanFinding]:
 def _purge_protection_command(reading: AccessReading, resource_id: str) -> str:
     if reading.vault is None:
         update = "az keyvault update-hsm --enable-purge-protection true --hsm-name {} -g {}"
-        return command(update, reading.hsm_name, group_of(resource_id))
+        return command(update, reading.key_store_name, group_of(resource_id))
     # `az keyvault update` would write the whole vault.
     body = json.dumps({"properties": {"enablePurgeProtection": True}})
     url = KEY_VAULT.printed_url(resource_id)
     return command("az rest --method patch --url {} --body {}", url, body)
 
 
-def _load_findings(store: StoreReading, users: Sequence[KeyUser]) -> Iterator[ScanFinding]:
+def _load_findings(store: KeyStoreReading, users: Sequence[KeyUser]) -> Iterator[ScanFinding]:
     own = [user for user in users if is_on_host(user.consumer.key_uri, store.in_use.host)]
     count = sum(len(user.databases) for user in own)
     critical = sum(len(user.databases) for user in own if user.tier.lower() == "businesscritical")

@@ -55,7 +55,7 @@ def _region_findings(
     tenant: TenantReading, group: FailoverGroup, member: str, reading: AccessReading
 ) -> Iterator[ScanFinding]:
     """Yield a finding if a store outside a member's region has no second region."""
-    store = reading.hsm_name
+    store = reading.key_store_name
     region = region_key(reading.store.location) if reading.store else ""
     if reading.hsm:
         has_second_region = bool(serving_regions(reading.hsm))

@@ -18,7 +18,7 @@ from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.estate.recovery.rows import abbreviate
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.present.outages import OutageKind, TenantOutage, list_outages, list_unread, name_of
-from drengine.present.reading import StoreReading, TenantReading
+from drengine.present.reading import KeyStoreReading, TenantReading
 from drengine.present.requests import RequestKind
 from drengine.protect.scan.findings import (
     Level,
@@ -56,7 +56,7 @@ class Dependency:
         is_accepted: `--ignore` names a cause that breaks it, so no repair is advised for it.
     """
 
-    store: StoreReading
+    store: KeyStoreReading
     chain: AccessChain
     databases: tuple[str, ...]
     is_accepted: bool = False
@@ -193,7 +193,7 @@ class ScanResult:
             },
         }
 
-    def _store_json(self, store: StoreReading) -> dict[str, Any]:
+    def _store_json(self, store: KeyStoreReading) -> dict[str, Any]:
         reading = store.in_use
         dependencies = [row for row in self.dependencies if row.store is store]
         return {
@@ -266,7 +266,7 @@ def judge_tenant(
     )
 
 
-def _is_accepted(store: StoreReading, chain: AccessChain, ignored: Collection[str]) -> bool:
+def _is_accepted(store: KeyStoreReading, chain: AccessChain, ignored: Collection[str]) -> bool:
     broken = (link for link in chain.links.values() if link.state is LinkState.BROKEN)
     return any(identify_cause(store, cause) in ignored for link in broken for cause in link.causes)
 

@@ -12,7 +12,7 @@ from drengine.estate.consumers.database_status import is_online
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, is_mention, kind_of
 from drengine.estate.recovery.rows import abbreviate
 from drengine.present.outages import list_outages, list_unread
-from drengine.present.reading import StoreReading
+from drengine.present.reading import KeyStoreReading
 from drengine.protect.scan.findings import Level, ScanFinding
 from drengine.protect.scan.result import Dependency, InstanceState, ScanResult
 
@@ -151,14 +151,14 @@ def describe_coverage(result: ScanResult) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class StoreImpact:
+class KeyStoreImpact:
     """What stops if a key store is lost.
 
     Attributes:
         split_groups: the names of the groups whose other member has its key in another store.
     """
 
-    store: StoreReading
+    store: KeyStoreReading
     dependencies: tuple[Dependency, ...]
     databases: int
     split_groups: tuple[str, ...]
@@ -169,7 +169,7 @@ class StoreImpact:
         return self.databases + sum(not row.databases for row in self.dependencies)
 
 
-def list_impacts(result: ScanResult) -> list[StoreImpact]:
+def list_impacts(result: ScanResult) -> list[KeyStoreImpact]:
     """Return the impact of each store's loss, the largest first. A mention isn't counted."""
     store_of = {row.chain.consumer.id.lower(): row.store for row in result.dependencies}
     impacts = []
@@ -182,5 +182,5 @@ def list_impacts(result: ScanResult) -> list[StoreImpact]:
             if all(stores) and sum(other is store for other in stores) == 1:
                 groups.append(group.name)
         if rows:
-            impacts.append(StoreImpact(store, rows, result.count_databases(rows), tuple(groups)))
+            impacts.append(KeyStoreImpact(store, rows, result.count_databases(rows), tuple(groups)))
     return sorted(impacts, key=lambda impact: -impact.size)

@@ -15,7 +15,7 @@ from drengine.estate.consumers.kinds import MANAGED_INSTANCE, SWITCHED, kind_of
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.estate.request_failures import FailedRead, Failure
 from drengine.present.outages import OutageKind, list_outages, name_of
-from drengine.present.reading import StoreReading, TenantReading
+from drengine.present.reading import KeyStoreReading, TenantReading
 from drengine.protect.scan.findings import Level, ScanFinding
 
 _GRANT = "az role assignment create --role {} --assignee-object-id {} --scope {}"
@@ -57,10 +57,10 @@ def _name_read(path: str, failed: Collection[str]) -> str:
 
 
 def _unread_in_store(
-    store: StoreReading, principal: str, *, is_silent: bool
+    store: KeyStoreReading, principal: str, *, is_silent: bool
 ) -> Iterator[ScanFinding]:
     reading = store.in_use
-    if reading.is_hsm_lost:
+    if reading.is_key_store_lost:
         return
     if reading.store is None:
         why = reading.vault.why_unknown if reading.vault else reading.why_hsm_unknown
@@ -79,7 +79,7 @@ def _unread_in_store(
         yield _unread_inside(reading, "the roles", unread_roles, principal)
 
     # What remains is about single consumers.
-    reported = {Link.HSM: reading.store is None, Link.KEY: bool(unread_keys)}
+    reported = {Link.KEY_STORE: reading.store is None, Link.KEY: bool(unread_keys)}
     reported[Link.ROLE] = bool(unread_roles) or (reading.store is None and bool(reading.vault))
     chains = [(chain, tuple(Link)) for chain in store.diagnosis.chains]
     if reading.vault:
@@ -97,15 +97,15 @@ def _unread_in_store(
 
 def is_limit(chain: AccessChain, link: Link) -> bool:
     """Whether no read can show a link: only an instance can test its network, for example."""
-    if chain.access.unread or link in (Link.HSM, Link.KEY):
+    if chain.access.unread or link in (Link.KEY_STORE, Link.KEY):
         return False
     if chain.consumer.type == MANAGED_INSTANCE:
         return link is Link.NETWORK and chain.access.validation is None
     return link is Link.NETWORK or not chain.access.can_be_granted
 
 
-def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFinding:
-    consumer, what = chain.consumer, "state" if link is Link.HSM else link.value
+def _unread_link(store: KeyStoreReading, chain: AccessChain, link: Link) -> ScanFinding:
+    consumer, what = chain.consumer, "state" if link is Link.KEY_STORE else link.value
     advice, line = "Check it in Azure, or get the role Reader on what couldn't be read.", ""
     if chain.access.validation is not None:
         advice = "The key validation didn't decide that. Check the link in Azure, or scan again."
@@ -116,7 +116,7 @@ def _unread_link(store: StoreReading, chain: AccessChain, link: Link) -> ScanFin
     elif link is Link.ROLE and not (chain.access.unread or _has_unread_roles(store.in_use)):
         advice = "Check in Entra ID whether a group with access has its identity as a member."
     subject = f"the {kind_of(consumer.type).singular} {consumer.name}"
-    if link is Link.HSM:
+    if link is Link.KEY_STORE:
         subject, path = store.name, store.name
     else:
         path = f"{store.name}/{consumer.name}"
@@ -130,7 +130,7 @@ def _has_unread_roles(reading: AccessReading) -> bool:
 
 def _unread_inside(reading: AccessReading, what: str, why: Unread, principal: str) -> ScanFinding:
     """Return the finding for keys or local roles, which Resource Manager hasn't shown either."""
-    name, vault = reading.hsm_name, reading.vault
+    name, vault = reading.key_store_name, reading.vault
     advice, line = _RETRY if reading.store else f"Find the {reading.noun} first.", ""
     if why.barrier in (Barrier.FIREWALL, Barrier.NETWORK):
         advice = f"Scan from a network that can reach the {reading.noun}."

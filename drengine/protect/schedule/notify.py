@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from drengine.common.errors import DrError, InputError
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.evidence.report.readiness import HsmReadiness
 from drengine.host.home import Home
 from drengine.host.notifications.addresses import address_name, check_addresses
@@ -53,7 +53,7 @@ def send_test_to(
     return results
 
 
-def notify_findings(kit: Kit, hsm: str, headline: str, todo: Sequence[Todo]) -> None:
+def notify_findings(kit: Kit, hsm: str, headline: str, todo: Sequence[CheckFinding]) -> None:
     """Send one message with all findings, if there are any, and the queued messages that are due.
 
     A failure is only a warning.

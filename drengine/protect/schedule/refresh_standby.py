@@ -8,7 +8,7 @@ from typing import Final
 
 from drengine.common.errors import DrError, KitRefused
 from drengine.common.ids import RunId, root_of
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit
@@ -49,7 +49,7 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
     try:
         result = _refresh(kit, hsm, sign_in, stop)
     except DrError as error:
-        notify([Todo("refresh", error.message, error.hint)])
+        notify([CheckFinding("refresh", error.message, error.hint)])
         raise
     # `code` is the exit code, so this is a run without evidence, or one that didn't succeed.
     if result.evidence is None or result.evidence.code:
@@ -58,7 +58,7 @@ def refresh_standby(kit: Kit, sign_in: SignIn, stop: Stop, *, if_due: bool) -> D
             why = ending_of(store, result.view).reasons if root.status.is_over else result.reasons
         text = f"run {root.run}: {'; '.join(why) or root.status}"
         advice = "See the job's log, and: drengine explain mhsm-standby-refresh"
-        notify([Todo("refresh", text, advice)])
+        notify([CheckFinding("refresh", text, advice)])
     return result
 
 

@@ -16,7 +16,7 @@ from drengine.engine.trust.approval import Standing, read_standing
 from drengine.engine.trust.check_approval import signer_in
 from drengine.engine.trust.dsse import parse_json
 from drengine.engine.trust.signatures import Signer
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.known_dates import STANDING_APPROVAL, KnownDate, date_warnings
 from drengine.kit.kit import Kit
 from drengine.kit.production import production_hsm_name
@@ -129,7 +129,7 @@ def current_standing(kit: Kit, hsm: str) -> StoredApproval:
     )
 
 
-def standing_findings(kit: Kit, hsm: str) -> list[Todo]:
+def standing_findings(kit: Kit, hsm: str) -> list[CheckFinding]:
     """Return what stops the scheduled refresh of an HSM's standby, now or soon."""
     if not kit.config.standby:
         return []
@@ -137,7 +137,7 @@ def standing_findings(kit: Kit, hsm: str) -> list[Todo]:
         standby = signed_standby(kit, hsm)
         end_ms = current_standing(kit, hsm).standing.expires_ms
     except (GuardError, InputError) as error:
-        return [Todo("standing", error.message, error.hint)]
+        return [CheckFinding("standing", error.message, error.hint)]
     advice = _how_to_approve(kit, _load_refresh_runbook(kit))
     date = KnownDate(STANDING_APPROVAL, standby, end_ms, advice)
     return list(date_warnings([date], kit.home.clock().now_ms(), kit.config.warn_before_ms))

@@ -11,10 +11,15 @@ what `next_action` decides:
     new_outage    notice that the recovered HSM has failed, too
     lost_primary  read what can fail back after a lost primary, whose runs `failover_runs` finds
     switch_hsms   bring all consumers onto one HSM after a lost region has returned
+    region_stages name the stage of a lost region's incident, and offer the failback
+
+A vault's repair is a single run: `open_repairs` finds it, and `vault_run` plans or cancels it.
+`changed_inputs` notices inputs that differ from those of any open run.
 
 `index.open_index` lists the incidents of the state directory and the kit, and `summary` describes
 them with their manual tasks. The index's store is read-only, and includes the kit's signed copies.
 `report` writes an incident's folder; `page` and `record` decide what its two pages say.
+`package` signs that folder for an auditor.
 
 `report` labels a damaged bundle. In `unsealed/`, it deletes only its own, unchanged files.
 

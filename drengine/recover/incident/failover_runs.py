@@ -54,7 +54,7 @@ def list_failover_plans(home: Home, run_class: str) -> dict[RunId, Plan]:
     return plans
 
 
-def find_open_way_home(home: Home, run_class: str, region: str) -> RunId | None:
+def find_open_failback(home: Home, run_class: str, region: str) -> RunId | None:
     """Return the open planned failover that leaves its groups in a region, and so is no test."""
     with home.open(only_reads=True) as store:
         for run, first_record in _list_runs(store, run_class, only_open=True):

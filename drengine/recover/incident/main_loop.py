@@ -15,12 +15,12 @@ from drengine.recover.incident.new_outage import read_health
 from drengine.recover.incident.next_action import NextAction, newest_attempt, next_action
 from drengine.recover.incident.one_run import start_plan
 from drengine.recover.incident.region_stages import (
-    agree_on_way_home,
+    agree_on_failback,
     announce_failover,
     announce_second_loss,
     fail_back,
     import_failover,
-    read_way_home,
+    read_failback,
 )
 from drengine.recover.incident.resume import resume_run
 from drengine.recover.incident.session import RecoverySession
@@ -51,7 +51,7 @@ def carry_out(session: RecoverySession, *, is_new: bool = False) -> None:
     if not is_new and (session.runs or newest_attempt(session.all_runs, session.hsm)):
         RESPONSES.set(None)  # a run may be continued without a screen of options
     if is_new:
-        session.has_offered_way_home = True
+        session.has_offered_failback = True
         continues = _start_recovery_option(session)
     else:
         direction = ask_about_open_switch(session)
@@ -60,7 +60,7 @@ def carry_out(session: RecoverySession, *, is_new: bool = False) -> None:
         continues = _take_next_action(session)
     if session.stopped is None and not session.skips_wrap_up:
         session.seal_ended_runs()
-        session.way_home = read_way_home(session, session.runs)
+        session.failback = read_failback(session, session.runs)
 
 
 def _take_next_action(session: RecoverySession) -> bool:
@@ -86,8 +86,8 @@ def _take_next_action(session: RecoverySession) -> bool:
     if action is NextAction.IMPORT:
         session.import_run(next(known.run for known in runs if not known.is_here))
         return True
-    if way_home := agree_on_way_home(session, runs):
-        return fail_back(session, runs, way_home)
+    if failback := agree_on_failback(session, runs):
+        return fail_back(session, runs, failback)
     if direction := ask_about_return(session, recovery):
         return follow_direction(session, direction)
     if action is NextAction.RESUME:
@@ -126,10 +126,10 @@ def _start_recovery_option(session: RecoverySession) -> bool:
         return follow_direction(session, direction)
     except NoKnownOutage:  # an outage comes first, so only now is the way home offered
         earlier_runs = import_failover(session, earlier_runs)
-        way_home = agree_on_way_home(session, earlier_runs)
-        if way_home is None:
+        failback = agree_on_failback(session, earlier_runs)
+        if failback is None:
             raise
-        return fail_back(session, earlier_runs, way_home)
+        return fail_back(session, earlier_runs, failback)
     if plan is None:
         return False
     session.refuse_to_drop_signatures()

@@ -56,11 +56,11 @@ class Operator(Protocol):
     def agrees(self, question: str, *, unattended: bool) -> bool:
         """Ask a yes-or-no question. A script answers with `unattended`."""
 
-    def keeps_run(self, run: RunId, doubt: str, *, may_retry: bool) -> bool:
+    def keeps_run(self, run: RunId, reason: str, *, may_retry: bool) -> bool:
         """Ask whether to continue an open run (True) or cancel it (False); raise for neither.
 
         Parameters:
-            doubt: the reason for asking, which completes "Run ID …".
+            reason: the reason for asking, which completes "Run ID …".
             may_retry: a script may continue the run without being asked.
         """
 

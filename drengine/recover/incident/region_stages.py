@@ -18,7 +18,7 @@ from drengine.actions.key_use.instances import as_instance
 from drengine.actions.key_use.key_users import is_outage
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.fail_over import is_primary
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, is_same_id, region_key
 from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError
@@ -28,9 +28,9 @@ from drengine.common.text import format_names
 from drengine.engine.state.run import RunStatus
 from drengine.estate.azure_resources import FailoverGroup
 from drengine.estate.backup_folders import primary_url
-from drengine.estate.recovery.region_stages import RegionReturn, Stage, WayHome
+from drengine.estate.recovery.region_stages import Failback, RegionReturn, Stage
 from drengine.host.connect import SignedIn
-from drengine.recover.incident.failover_runs import find_open_way_home
+from drengine.recover.incident.failover_runs import find_open_failback
 from drengine.recover.incident.follow_up import ids_not_left_out
 from drengine.recover.incident.next_action import current_runs
 from drengine.recover.incident.one_run import start_plan
@@ -86,7 +86,7 @@ def read_region_return(session: RecoverySession, recovery: KnownRun) -> RegionRe
         responding = await find_responding(azure.cloud, subjects, suffix)
         instances = sorted(responding & names.keys()) if recovery.replaces else []
         reads = await each(lambda member: try_read(azure.cloud.sql.protector(member)), instances)
-        old_hsm = NamedHsm(recovery.source, suffix)
+        old_hsm = NamedKeyStore(recovery.source, suffix)
         on_old_hsm = [
             names[instance]
             for instance, (protector, _) in zip(instances, reads, strict=True)
@@ -133,7 +133,7 @@ def announce_second_loss(session: RecoverySession, recovery: KnownRun) -> None:
         )
 
 
-def read_way_home(session: RecoverySession, runs: Sequence[KnownRun]) -> WayHome | None:
+def read_failback(session: RecoverySession, runs: Sequence[KnownRun]) -> Failback | None:
     """Return what can fail back to a region that has returned; None if nothing can, or not yet.
 
     Parameters:
@@ -146,23 +146,27 @@ def read_way_home(session: RecoverySession, runs: Sequence[KnownRun]) -> WayHome
     recovery = runs[0]
     production = recovery.later_production or recovery.target
 
-    async def read(azure: SignedIn) -> WayHome | None:
+    async def read(azure: SignedIn) -> Failback | None:
         groups = await _find_groups_away(azure, past, region)
         if groups is None:  # a failback needs the instances, even if the HSM is back
             return None
-        way = WayHome(region, production, groups)
+        failback = Failback(region, production, groups)
         if production == recovery.source:
-            return way
+            return failback
         hsm, _ = await try_read(azure.cloud.hsms.find(recovery.source))
         if hsm is None or region_key(hsm.location) != region:
-            return way
+            return failback
         responds = await find_responding(azure.cloud, [hsm.name], azure.identity.hsm_suffix)
-        return replace(way, hsm=hsm) if responds else way
+        return replace(failback, hsm=hsm) if responds else failback
 
-    way = session.fresh_reader().read(production, read)
-    if way is None:
+    failback = session.fresh_reader().read(production, read)
+    if failback is None:
         return None
-    return way if way.hsm or way.groups or _find_open_failover(session, region) else None
+    return (
+        failback
+        if failback.hsm or failback.groups or _find_open_failover(session, region)
+        else None
+    )
 
 
 def _is_settled(session: RecoverySession, runs: Sequence[KnownRun]) -> bool:
@@ -206,7 +210,7 @@ async def _find_groups_away(
 
 
 def _find_open_failover(session: RecoverySession, region: str) -> RunId | None:
-    return find_open_way_home(session.home, session.request.run_class, region)
+    return find_open_failback(session.home, session.request.run_class, region)
 
 
 def import_failover(session: RecoverySession, runs: Sequence[KnownRun]) -> Sequence[KnownRun]:
@@ -229,52 +233,57 @@ def import_failover(session: RecoverySession, runs: Sequence[KnownRun]) -> Seque
     return current_runs(session.all_runs, session.hsm)
 
 
-def agree_on_way_home(session: RecoverySession, runs: Sequence[KnownRun]) -> WayHome | None:
-    """Offer to fail back, once and only at a terminal; return the way if the operator wants it."""
-    if session.has_offered_way_home or session.driven_runs or not session.request.is_attended:
+def agree_on_failback(session: RecoverySession, runs: Sequence[KnownRun]) -> Failback | None:
+    """Offer to fail back, once and only at a terminal; return what is to fail back, if anything."""
+    if session.has_offered_failback or session.driven_runs or not session.request.is_attended:
         return None
-    session.has_offered_way_home = True
-    way = read_way_home(session, runs)
-    if way is None:
+    session.has_offered_failback = True
+    failback = read_failback(session, runs)
+    if failback is None:
         return None
     session.has_asked_about_return = True  # the third stage is over, whatever the answer is
     if ids_not_left_out(session, runs[-1]):
         return None  # that input asks for a follow-up run, and a failback would drop it
-    if run := _find_open_failover(session, way.region):
+    if run := _find_open_failover(session, failback.region):
         session.reporter.notice(f"{Stage.FAIL_BACK.heading}. The run {run} hasn't ended.")
-        return way if session.operator.agrees("Continue it?", unattended=False) else None
-    for line in way.describe():
+        return failback if session.operator.agrees("Continue it?", unattended=False) else None
+    for line in failback.describe():
         session.reporter.notice(line)
-    is_wanted = session.operator.agrees(f"Fail back to {way.region} now?", unattended=False)
-    return way if is_wanted else None
+    is_wanted = session.operator.agrees(f"Fail back to {failback.region} now?", unattended=False)
+    return failback if is_wanted else None
 
 
-def fail_back(session: RecoverySession, runs: Sequence[KnownRun], way: WayHome) -> bool:
+def fail_back(session: RecoverySession, runs: Sequence[KnownRun], failback: Failback) -> bool:
     """Plan and drive the failback; return whether the session continues with its follow-up run."""
     session.refuse_to_drop_signatures(runs[0])
-    run = _find_open_failover(session, way.region)
+    run = _find_open_failover(session, failback.region)
     if run:
-        return _drive_failover(session, run, way)
-    planned = _plan_way_home(session, runs, way)
+        return _drive_failover(session, run, failback)
+    planned = _plan_failback(session, runs, failback)
     session.operator.show_follow_up(planned)
-    if way.hsm:
+    if failback.hsm:
         return start_plan(session, planned.plan)
-    return _drive_failover(session, planned.plan, way)
+    return _drive_failover(session, planned.plan, failback)
 
 
-def _plan_way_home(session: RecoverySession, runs: Sequence[KnownRun], way: WayHome) -> Planned:
+def _plan_failback(
+    session: RecoverySession, runs: Sequence[KnownRun], failback: Failback
+) -> Planned:
     kit, given = session.request.kit, session.request.inputs
     inputs: dict[str, Json] = {"soak": given["soak"]} if "soak" in given else {}
-    if way.hsm is None:
-        inputs |= {"failover_groups": [group.id for group in way.groups], "to": way.region}
+    if failback.hsm is None:
+        inputs |= {
+            "failover_groups": [group.id for group in failback.groups],
+            "to": failback.region,
+        }
         request = PlanRequest(PLANNED_FAILOVER, session.request.run_class, inputs)
     else:
-        inputs |= {"source_hsm": way.production, "target_hsm": way.hsm.name}
-        inputs |= {"resource_group": group_of(way.hsm.id), "location": way.region}
+        inputs |= {"source_hsm": failback.production, "target_hsm": failback.hsm.name}
+        inputs |= {"resource_group": group_of(failback.hsm.id), "location": failback.region}
         inputs |= {name: given[name] for name in _FAILBACK_INPUTS if name in given}
         request = PlanRequest(FAIL_BACK, session.request.run_class, inputs)
     request = replace(with_kit(kit, request) if kit else request, follows_return=True)
-    if way.hsm:
+    if failback.hsm:
         request = replace(request, inputs=_with_recorded_inputs(session, runs, request))
     return make_plan(session.home, request, session.fresh_reader().sign_in, session.reporter)
 
@@ -294,7 +303,7 @@ def _with_recorded_inputs(
     return {**{name: value for name, value in recorded.items() if value}, **request.inputs}
 
 
-def _drive_failover(session: RecoverySession, run: Plan | RunId, way: WayHome) -> bool:
+def _drive_failover(session: RecoverySession, run: Plan | RunId, failback: Failback) -> bool:
     """Drive and seal a planned failover. No run follows it, so the result is always False."""
     result = session.operator.drive(run)
     is_unprotected = any(not known.is_protected for known in session.runs[-1:])
@@ -306,10 +315,12 @@ def _drive_failover(session: RecoverySession, run: Plan | RunId, way: WayHome) -
     # An open run that someone planned by hand may have moved only some of the groups.
     moved = as_names(result.view.root.first_record["inputs"]["failover_groups"])
     names = format_names([group.rpartition("/")[2] for group in moved])
-    outcome = f"{way.region} has the primary of {names} again, and the databases are online"
+    outcome = f"{failback.region} has the primary of {names} again, and the databases are online"
     if any(steps_with_excluded_members(result.view)):
         outcome = "some groups were left out. To move them, run this command again"
     session.reporter.notice(f"The failback has ended: {outcome} (run {result.view.root_run}).")
     if is_unprotected:
-        session.reporter.notice(f"{way.production} isn't protected yet: run this command again.")
+        session.reporter.notice(
+            f"{failback.production} isn't protected yet: run this command again."
+        )
     return False

@@ -35,7 +35,7 @@ from drengine.runs.status.view import RunView, read_run, step_name
 def resume_run(session: RecoverySession, known: KnownRun) -> bool:
     """Continue an open run, or end it if it is abandoned; return whether the session continues.
 
-    If there is a reason to doubt the run, the operator is first asked whether to cancel it.
+    If there is a reason not to continue the run, the operator is first asked whether to cancel it.
 
     Raises:
         Locked: another process is driving the run.
@@ -124,11 +124,11 @@ def _ask_to_abandon(
         cancel = command("To end it: drengine cancel {} --reason TEXT", run)
         hint = f"{cancel}\nThen run this command again."
         raise GuardError(f"run {run} {reason}; nothing was changed", hint=hint)
-    doubt, may_retry = _reason_to_ask(session, known, view)
-    for warning in describe_cancel_cost(view.root) if doubt else ():
+    reason, may_retry = _reason_to_ask(session, known, view)
+    for warning in describe_cancel_cost(view.root) if reason else ():
         session.reporter.warning(warning)
-    if doubt and not session.operator.keeps_run(run, doubt, may_retry=may_retry):
-        return doubt
+    if reason and not session.operator.keeps_run(run, reason, may_retry=may_retry):
+        return reason
     return ""
 
 

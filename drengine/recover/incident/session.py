@@ -12,12 +12,12 @@ from pathlib import Path
 from drengine.azure.read_timeouts import Silence
 from drengine.common.errors import DrError, GuardError
 from drengine.common.ids import RunId
-from drengine.estate.recovery.region_stages import WayHome
+from drengine.estate.recovery.region_stages import Failback
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.sign_in import SignIn
 from drengine.kit.journals import kit_runs, newest_head
-from drengine.present.outages import StoreName
+from drengine.present.outages import KeyStoreName
 from drengine.recover.incident.known_runs import known_runs
 from drengine.recover.incident.next_action import Health, current_runs, newest_attempt
 from drengine.recover.incident.operator import Operator
@@ -50,10 +50,10 @@ class RecoverySession:
         driven_runs: the recovery's runs that this session has driven, in order.
         has_imported: this session has imported another machine's run from the kit.
         has_asked_about_return: a return of what was written off needs no further question.
-        has_offered_way_home: the operator isn't asked again whether to fail back.
+        has_offered_failback: the operator isn't asked again whether to fail back.
         repeats_follow_up: another follow-up run is due, although this session has driven one.
         skips_wrap_up: the ended runs aren't sealed when the session ends.
-        way_home: what could fail back to a returned region when the session ended.
+        failback: what could fail back to a returned region when the session ended.
     """
 
     home: Home
@@ -74,10 +74,10 @@ class RecoverySession:
     driven_runs: list[str] = field(default_factory=list)
     has_imported: bool = False
     has_asked_about_return: bool = False
-    has_offered_way_home: bool = False
+    has_offered_failback: bool = False
     repeats_follow_up: bool = False
     skips_wrap_up: bool = False
-    way_home: WayHome | None = None
+    failback: Failback | None = None
 
     def fresh_reader(self) -> AzureReader:
         """Return a reader that remembers no silence, because a lost region may be back."""
@@ -103,7 +103,7 @@ class RecoverySession:
         self.runs = current_runs(self.all_runs, self.hsm)
         if self.request.watch:
             hsms = {self.hsm, *(name for run in self.runs for name in (run.source, run.target))}
-            self.request.watch.turn_to(*map(StoreName, hsms))
+            self.request.watch.turn_to(*map(KeyStoreName, hsms))
 
     def turn_to(self, hsm: str) -> None:
         """Make an HSM the one to recover, whichever the user has named."""

@@ -48,8 +48,8 @@ from drengine.recover.incident.one_run import cancel_and_warn, finish_abandoned_
 from drengine.recover.incident.region_stages import (
     announce_return,
     find_lost_region,
+    read_failback,
     read_region_return,
-    read_way_home,
 )
 from drengine.recover.incident.session import RecoverySession
 from drengine.recover.planner.directions import Direction
@@ -207,9 +207,9 @@ def follow_direction(session: RecoverySession, direction: Direction) -> bool:
     if direction.source:
         session.reporter.notice(describe_production(session.request.kit, direction.target))
         session.reload_runs()
-        if way_home := read_way_home(session, session.runs):
+        if failback := read_failback(session, session.runs):
             session.reporter.notice(
-                f"To fail back to {way_home.region} (stage {Stage.FAIL_BACK.position}), run this"
+                f"To fail back to {failback.region} (stage {Stage.FAIL_BACK.position}), run this"
                 " command again."
             )
     session.runs = ()  # no earlier result is true now

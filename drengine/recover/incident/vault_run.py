@@ -58,7 +58,7 @@ def cancel_if_unwanted(
     *,
     is_new: bool,
 ) -> bool:
-    """Ask about an open run if there is a reason to doubt it; return whether it was cancelled.
+    """Ask about an open run that may not fit any more; return whether it was cancelled.
 
     Raises:
         Locked: another process is driving it.
@@ -84,20 +84,20 @@ def cancel_if_unwanted(
 def _ask_to_cancel(
     home: Home, operator: Operator, request: RecoverRequest, view: RunView, *, is_new: bool
 ) -> str:
-    """Return the doubt for which the operator cancels a run; empty to continue it."""
+    """Return the reason for which the operator cancels a run; empty to continue it."""
     stuck = [step for step in view.steps if step.status.is_stuck]
     is_rejected = any((step.error or {}).get("code") == REJECTED for step in stuck)
     is_old = home.clock().now_ms() - view.root.created_ms > DAY_MS
     planned = view.runbook(view.root)
     is_other = bool(request.way and planned and load_runbook(request.way)[0].name != planned.name)
-    doubts = {
+    reasons = {
         "is still open": is_new,
         f"doesn't use {request.way}": is_other,
         "was rejected": is_rejected,
         "began more than a day ago, and may be about an earlier loss": is_old,
         "has stopped at a step": bool(stuck),
     }
-    doubt = next((text for text, applies in doubts.items() if applies), "")
+    reason = next((text for text, applies in reasons.items() if applies), "")
     may_retry = not (is_new or is_other or is_rejected or is_old)
-    is_kept = not doubt or operator.keeps_run(view.root_run, doubt, may_retry=may_retry)
-    return "" if is_kept else doubt
+    is_kept = not reason or operator.keeps_run(view.root_run, reason, may_retry=may_retry)
+    return "" if is_kept else reason

@@ -13,7 +13,7 @@ from typing import Final
 
 from drengine.actions.consumers.remedy import failback_command, find_remedy, revalidate_command
 from drengine.actions.sqlserver.listed_keys import find_key_problem
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, region_key
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
@@ -718,7 +718,7 @@ def _warn_of_unknown(other: OtherHsm) -> str:
 def _own_users(present: Present) -> Stranded:
     """Return the resources that are encrypted under a key of the HSM."""
     azure = present.azure
-    return Stranded.of(NamedHsm(present.lost.name, azure.where.hsm_suffix), azure.users)
+    return Stranded.of(NamedKeyStore(present.lost.name, azure.where.hsm_suffix), azure.users)
 
 
 def _describe_split(present: Present, other: OtherHsm) -> str:
@@ -893,7 +893,7 @@ def _advise_consumer(chain: AccessChain, present: Present) -> str:
         state = KeyState(Cause.ROLE_NOT_PROVED, role.evidence)
     else:
         return ""
-    hsm = NamedHsm(present.lost.name, where.hsm_suffix)
+    hsm = NamedKeyStore(present.lost.name, where.hsm_suffix)
     remedy = find_remedy(consumer, state, hsm, where.subscription)
     return f"{state.reason}; {remedy.advice}: {remedy.command}"
 

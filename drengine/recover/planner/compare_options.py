@@ -15,7 +15,7 @@ from drengine.actions.hsm.policies import policies_requiring
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.candidate import read_missing_versions
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import group_of, is_among, region_key
 from drengine.common.errors import GuardError, InputError
 from drengine.common.gather import gather
@@ -126,7 +126,7 @@ class AssessedLoss:
         )
         if self.proposal.lost.local_instances and not self.written_off:
             regions = replace(regions, lost="")  # the user says that only the HSM is lost
-        lost = NamedHsm(self.proposal.lost.name, self.azure.where.hsm_suffix)
+        lost = NamedKeyStore(self.proposal.lost.name, self.azure.where.hsm_suffix)
         applications = self.azure.users.applications
         at_risk = consumers_at_risk(option, lost, regions, self.consumers, applications)
         on_lost_predecessors = [label for stranded in self.stranded for label in stranded.labels]

@@ -7,7 +7,7 @@ from dataclasses import astuple, dataclass, replace
 
 from drengine.actions.consumers.find import key_on
 from drengine.actions.rules.regions import EXCLUDED_REGIONS
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import region_key
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import ConsumerReading, HasKey, HsmRoster, decide_key_state
@@ -140,7 +140,7 @@ def label_of(consumer: Consumer) -> str:
 
 def consumers_at_risk(
     option: RecoveryOption,
-    lost: NamedHsm,
+    lost: NamedKeyStore,
     regions: Regions,
     consumers: Iterable[Consumer],
     applications: Sequence[str] = (),

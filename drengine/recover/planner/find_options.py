@@ -38,7 +38,7 @@ from drengine.kit.measured_durations import read_ceremony, read_durations
 from drengine.kit.retirements import list_compromised
 from drengine.kit.revocations import read_revocations
 from drengine.kit.runbooks import Runbooks
-from drengine.present.outages import OutageKind, StoreName
+from drengine.present.outages import KeyStoreName, OutageKind
 from drengine.present.watch import TenantWatch
 from drengine.recover.planner.candidates import CandidateSearch, may_need_rebuild, with_candidates
 from drengine.recover.planner.cases import Case, Offer, Present, decide_offer
@@ -295,8 +295,8 @@ def find_options(
 
     # Step 1: assess what is lost. First, which HSM is it, and what is recorded about it?
     name, resource_id = identify_hsm(reader, request, questions)
-    if request.watch and StoreName(name.lower()) not in request.watch.focus.stores:
-        request.watch.turn_to(StoreName(name.lower()))
+    if request.watch and KeyStoreName(name.lower()) not in request.watch.focus.stores:
+        request.watch.turn_to(KeyStoreName(name.lower()))
     kit = kit_for_hsm(request.kit, name)
     if not kit:
         runbooks = replace(runbooks, kit=None)
@@ -813,7 +813,7 @@ def _read_history(reader: AzureReader, loss: AssessedLoss, near_ms: int = 0) -> 
     chosen = choose_inventory(loss.documents.inventories, near_ms or began_ms, began_ms)
     inventory = chosen.read() if chosen else {}
     return reader.read(
-        access.hsm_name, lambda session: with_history(session.cloud, azure, access, inventory)
+        access.key_store_name, lambda session: with_history(session.cloud, azure, access, inventory)
     )
 
 

@@ -241,13 +241,13 @@ def _describe_custodians(kit: Kit | None) -> str:
     with suppress(DrError, TimeoutError):
         uncounted = reading.result(_PROOFS_SECONDS)
     holders = {holder.name for holder in share_holders(kit.content.people, kit.content.domain)}
-    doubts = [
+    not_ready = [
         f"{name} may not be ready: {describe_standing(standing)}"
         for name, standing in (uncounted or {}).items()
     ]
     parts = [
         ", ".join(sorted(holders.difference(uncounted or ()))),
-        "not checked who is ready" if uncounted is None else "; ".join(doubts),
+        "not checked who is ready" if uncounted is None else "; ".join(not_ready),
     ]
     names = "; ".join(filter(None, parts))
     quorum = f"{kit.content.domain['required']} custodians"

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from drengine.actions.lookup.target import RUN_TAG
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import GuardError
 from drengine.common.gather import each
 from drengine.common.shell import command
@@ -194,7 +194,7 @@ def _advise_on_remaining(
     loss: AssessedLoss, option: RecoveryOption, target: HsmResource
 ) -> Iterator[str]:
     """Yield how to switch the consumers that are still on the lost HSM, and which can't be."""
-    lost = NamedHsm(loss.proposal.lost.name, loss.azure.where.hsm_suffix)
+    lost = NamedKeyStore(loss.proposal.lost.name, loss.azure.where.hsm_suffix)
     remaining = Stranded.of(lost, loss.azure.users)
     missing = option.coverage.missing
     without_backup = {key.user for key in missing}

@@ -11,7 +11,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.kit import Kit
 from drengine.kit.revocations import read_revocations
 from drengine.present.focus import Focus
-from drengine.present.outages import OutageKind, StoreName, TenantOutage
+from drengine.present.outages import KeyStoreName, OutageKind, TenantOutage
 from drengine.present.watch import LIMIT_SECONDS, TenantWatch
 from drengine.runbook.types.known_inputs import as_names
 
@@ -28,7 +28,7 @@ def create_watch(
     home: Home, sign_in: SignIn, kit: Kit | None, hsm: str, vault: str, inputs: JsonObject
 ) -> TenantWatch:
     """Return the watch of a command whose kit or options name these stores; either may be empty."""
-    named = {StoreName(hsm.lower()), StoreName(vault, is_vault=True)}
+    named = {KeyStoreName(hsm.lower()), KeyStoreName(vault, is_vault=True)}
     included = as_names(inputs.get(INCLUDE))
     intended = LeftOut(tuple(read_revocations(kit))).intended if kit else {}
     focus = Focus(

@@ -14,7 +14,7 @@ from drengine.actions.follow_up.closing_backup import FOUND_CONTAINER
 from drengine.actions.hsm.create import firewall
 from drengine.actions.hsm.network import is_private_hsm
 from drengine.actions.hsm.policies import policies_requiring
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Caution
@@ -368,7 +368,7 @@ def add_found_container(
         return
 
     async def search(session: SignedIn) -> str:
-        hsm = NamedHsm(proposal.lost.name, session.identity.hsm_suffix)
+        hsm = NamedKeyStore(proposal.lost.name, session.identity.hsm_suffix)
         await session.cloud.hsms.locate([], [proposal.hsm_id])
         return await find_backup_container(session.cloud, hsm, documents.lineage)
 

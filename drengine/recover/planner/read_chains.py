@@ -8,7 +8,7 @@ from typing import Final
 from drengine.actions.access.read_access import list_consumers, read_access, with_validations
 from drengine.actions.access.read_network import read_endpoint_faults
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.gather import each
 from drengine.common.times import DAY_MS, utc_text
 from drengine.estate.access.reading import AccessReading, RecordedAccess
@@ -39,7 +39,7 @@ async def read_chains(
     """Read the chains of the consumers in `azure.users`; None if that takes too long."""
     reading = read_access(
         cloud,
-        NamedHsm(hsm.name, azure.where.hsm_suffix),
+        NamedKeyStore(hsm.name, azure.where.hsm_suffix),
         HsmTrace(live=hsm),
         list_consumers(azure.users),
         inventory,
@@ -67,7 +67,7 @@ async def with_history(
 
     The newest inventory, with which `reading` was compared, may already record the accident.
     """
-    recorded = RecordedAccess.of(inventory, reading.hsm_name)
+    recorded = RecordedAccess.of(inventory, reading.key_store_name)
     if recorded != reading.recorded:
         faults = await read_endpoint_faults(cloud, reading.hsm, inventory)
         azure = replace(azure, access=replace(reading, recorded=recorded, endpoint_faults=faults))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from drengine.azure.blocking_calls import run_in_loop
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.inventory import Inventory
 from drengine.host.connect import SignedIn, signed_in
 from drengine.host.home import Home
@@ -126,7 +126,7 @@ class AzureReader:
                     identities=identities,
                     lost_region=lost.lost_region or (lost.listed.location if lost.listed else ""),
                     target_container_url=proposal.text("target_container_url"),
-                    lost_hsm=NamedHsm(lost.name, session.identity.hsm_suffix),
+                    lost_hsm=NamedKeyStore(lost.name, session.identity.hsm_suffix),
                     needs_identity=not (
                         proposal.has("storage_identity") or proposal.has("storage_sas")
                     ),

@@ -18,7 +18,7 @@ from drengine.actions.lookup.lineage import list_backups, may_predate_keys, why_
 from drengine.actions.lookup.storage import is_blocked_by_firewall
 from drengine.actions.lookup.subfolders import refuse_subfolder_url
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, InputError
 from drengine.common.gather import each, gather
 from drengine.estate.azure_resources import StorageTarget, find_named
@@ -104,7 +104,7 @@ async def read_restore_options(
     relatives: Sequence[Relative] = (),
     lost_region: str = "",
     target_container_url: str = "",
-    lost_hsm: NamedHsm | None = None,
+    lost_hsm: NamedKeyStore | None = None,
 ) -> RestoreOptions:
     """Find backups of a lost HSM, an identity that can access them, and a free name.
 
@@ -174,7 +174,7 @@ async def read_restore_options(
     )
 
 
-async def find_backup_container(cloud: Cloud, hsm: NamedHsm, lineage: Lineage) -> str:
+async def find_backup_container(cloud: Cloud, hsm: NamedKeyStore, lineage: Lineage) -> str:
     """Return the container with an HSM's newest backup; empty if none is found soon, or read-only.
 
     Databases wait for their key meanwhile, and only the closing backup needs the result.
@@ -196,7 +196,7 @@ async def _find_backups(
     container_url: str,
     lost_region: str,
     began_ms: int | None,
-    lost_hsm: NamedHsm | None,
+    lost_hsm: NamedKeyStore | None,
     search: BackupSearch,
 ) -> tuple[str, list[Backup] | None]:
     """Return the container with the newest backup, and its backups, the newest first.
@@ -266,7 +266,7 @@ async def _find_backups(
 
 async def _pass_over_lost_key(
     cloud: Cloud,
-    lost_hsm: NamedHsm | None,
+    lost_hsm: NamedKeyStore | None,
     lost_region: str,
     folders_by_url: dict[str, Sequence[str]],
     search: BackupSearch,

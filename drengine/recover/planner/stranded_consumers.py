@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from drengine.actions.key_use.key_users import find_users
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.shell import command
 from drengine.common.text import format_names
 from drengine.estate.azure_resources import Consumer, Instance
@@ -35,7 +35,7 @@ class Stranded:
     stopped: Sequence[Instance] = ()
 
     @staticmethod
-    def of(hsm: NamedHsm, users: KeyUsers) -> Stranded:
+    def of(hsm: NamedKeyStore, users: KeyUsers) -> Stranded:
         """Return those of an HSM's consumers that are encrypted under one of its keys now."""
         users = users.protected_by_hsm()
         instances = [with_keys.instance for with_keys in users.instances]
@@ -78,7 +78,7 @@ async def find_stranded(
     users = await find_users(
         cloud, where, predecessor, inventory=inventory, quick=True, skipped=written_off
     )
-    return Stranded.of(NamedHsm(predecessor, where.hsm_suffix), users)
+    return Stranded.of(NamedKeyStore(predecessor, where.hsm_suffix), users)
 
 
 def advise_switch(

@@ -18,7 +18,7 @@ from drengine.engine.run_state import read_state
 from drengine.engine.state.run import RunState, RunStatus
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.access.left_out import LeftOut
-from drengine.estate.check_findings import PROTECTION, Todo, as_stored
+from drengine.estate.check_findings import PROTECTION, CheckFinding, as_stored
 from drengine.estate.earlier_findings import WHILE_DOWN
 from drengine.estate.hsm.production import SuccessionKind
 from drengine.estate.recovery.outcome import Verdict
@@ -117,7 +117,7 @@ def summarize_run(
     )
 
 
-def _missing_protection_findings(protection: Protection, since_ms: int) -> Iterator[Todo]:
+def _missing_protection_findings(protection: Protection, since_ms: int) -> Iterator[CheckFinding]:
     """Yield a finding for each part of the protection that is missing since a recovery."""
     if protection.is_protected:
         return
@@ -129,7 +129,7 @@ def _missing_protection_findings(protection: Protection, since_ms: int) -> Itera
     for missing in protection.missing:
         text = f"{heading}: {missing.what}"
         commands = dict.fromkeys(filter(None, (missing.command, protection.command)))
-        yield Todo(PROTECTION, text, "; then: ".join(commands), since_ms=since_ms)
+        yield CheckFinding(PROTECTION, text, "; then: ".join(commands), since_ms=since_ms)
 
 
 def _is_practice(facts: EvidenceFacts) -> bool:

@@ -30,7 +30,7 @@ from drengine.runs.status.view import RunView, step_name
 from drengine.runs.status.waits import APPROVE, CEREMONY, RunWait, ceremonies_of, waits_of
 
 if TYPE_CHECKING:
-    from drengine.estate.check_findings import Todo
+    from drengine.estate.check_findings import CheckFinding
 
 _MOST_ITEMS: Final = 20
 _TITLE_WIDTH: Final = 200
@@ -282,7 +282,9 @@ def _commands_and_machine(
     return commands, "the machine of the run"
 
 
-def job_message(hsm: str, headline: str, todo: Sequence[Todo], *, lab: bool) -> Notification:
+def job_message(
+    hsm: str, headline: str, todo: Sequence[CheckFinding], *, lab: bool
+) -> Notification:
     """Return the message about a scheduled job's findings; without any, a test message."""
     lab_prefix = "LAB-" if lab else ""
     label = "CHECK" if todo else "TEST"

@@ -8,7 +8,7 @@ A check's result has the findings that counted in `check.todo`, and what the che
 accepted or not, in `check.observed`. Readers assess the latter again with the present acceptances.
 Without `observed`, they use `todo`. `check.subjects` maps the message of something that can't be
 read to the data from which its id is made; without an entry, the id is made from the message.
-`check.about` has `Todo.about` for each of `observed`.
+`check.about` has `CheckFinding.about` for each of `observed`.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from drengine.estate.check_findings import (
     INCIDENT,
     PROTECTION,
     Acceptable,
+    CheckFinding,
     Recommendation,
-    Todo,
     as_stored,
 )
 from drengine.estate.complete_inventory import declared_gone, gone_keys, kept_resources
@@ -213,7 +213,7 @@ class HsmHistory:
         if HAS_BACKUP_KEYS in remarks:
             last = replace(last, fine=(*last.fine, HAS_BACKUP_KEYS))
 
-        findings: list[Todo] = []
+        findings: list[CheckFinding] = []
         accepted: list[AcceptedFinding] = []
         for todo in self._with_accept_commands([*self._lasting_findings(), *observed]):
             if not isinstance(todo, Acceptable):
@@ -308,11 +308,11 @@ class HsmHistory:
         advice = "Run: drengine check" if self.kit else rename_advice(self.hsm)
         yield placeholder_check(run, self.hsm, advice, is_lab=last.is_lab, at_ms=at_ms)
 
-    def is_accepted(self, risk: Todo) -> bool:
+    def is_accepted(self, risk: CheckFinding) -> bool:
         """Return whether an operator has accepted a recovery option's or replacement's finding."""
         return self._risk_finding(risk).key in self.work.accepted
 
-    def _as_acceptable(self, todo: Todo, check: ReadinessCheck) -> Todo:
+    def _as_acceptable(self, todo: CheckFinding, check: ReadinessCheck) -> CheckFinding:
         """Return a check's finding as an `Acceptable` if it can be accepted, else unchanged."""
         if _is_risk(todo):
             return self._risk_finding(todo)
@@ -323,7 +323,7 @@ class HsmHistory:
                 return self._gap_finding(gap, todo.advice)
         return todo
 
-    def _risk_finding(self, todo: Todo) -> Acceptable:
+    def _risk_finding(self, todo: CheckFinding) -> Acceptable:
         """Return a finding about a recovery option or a replacement in its acceptable form."""
         return Acceptable(
             **asdict(todo),
@@ -332,7 +332,7 @@ class HsmHistory:
             until="its cause changes",
         )
 
-    def _unrecovered_key_finding(self, todo: Todo) -> Acceptable:
+    def _unrecovered_key_finding(self, todo: CheckFinding) -> Acceptable:
         """Return the finding for a consumer whose key is missing, in its acceptable form."""
         return Acceptable(
             **asdict(todo),
@@ -505,7 +505,7 @@ class HsmHistory:
         """Return whether no complete check has run since an open incident began."""
         return not self.last or self.last.at_ms < incident.open_ms or self.last.has_stopped
 
-    def _with_accept_commands(self, findings: Sequence[Todo]) -> Iterator[Todo]:
+    def _with_accept_commands(self, findings: Sequence[CheckFinding]) -> Iterator[CheckFinding]:
         """Yield the findings, with the `--accept` command added to the advice where it applies."""
         ids = {todo.id for todo in findings if isinstance(todo, Acceptable)}
         name_counts = Counter(map(_short_name, ids))
@@ -529,7 +529,7 @@ class HsmHistory:
             return self._rehearsed_ms + every_ms
         return self.kit.chain[0].at_ms + _FIRST_REHEARSAL_MS if self.kit else self.checks[0].at_ms
 
-    def _rehearsal_findings(self, last: ReadinessCheck, every_ms: int) -> list[Todo]:
+    def _rehearsal_findings(self, last: ReadinessCheck, every_ms: int) -> list[CheckFinding]:
         """Return the finding that a rehearsal is overdue or due soon, if it is."""
         advice = f"Rehearse one next to the running HSM: {_REHEARSE}"
         due_ms = self._rehearsal_due_ms(every_ms)
@@ -544,7 +544,7 @@ class HsmHistory:
             text = (
                 f"the last recovery of {last.hsm} was practised on {utc(self._rehearsed_ms)[:10]}"
             )
-        return [Todo("drill", text, advice, since_ms=due_ms)]
+        return [CheckFinding("drill", text, advice, since_ms=due_ms)]
 
     def carry_to(self, kit: Kit, signer: Signer) -> None:
         """Queue this history for a new kit, so that starting a new kit clears no finding."""
@@ -580,15 +580,15 @@ class HsmHistory:
         kit.put_record(CHECKS, body, signer)
 
 
-def _is_risk(todo: Todo) -> bool:
+def _is_risk(todo: CheckFinding) -> bool:
     """Return whether a finding is about a recovery option or another HSM, which may be needless."""
     prefixes = (RECOVERY_OPTION_RULE, REPLACEMENT_RULE, OWN_KEYS_RULE)
     return todo.rule.startswith(prefixes) or todo.rule == NEEDS_FAILOVER
 
 
-def _to_plain_json(todo: Todo) -> dict[str, Any]:
+def _to_plain_json(todo: CheckFinding) -> dict[str, Any]:
     """Return a finding as JSON, without the fields that an `Acceptable` adds."""
-    return as_stored(Todo(todo.rule, todo.message, todo.advice, todo.stops, todo.since_ms))
+    return as_stored(CheckFinding(todo.rule, todo.message, todo.advice, todo.stops, todo.since_ms))
 
 
 def _short_name(finding_id: str) -> str:
@@ -620,7 +620,7 @@ def _parse_check(doc: Any) -> ReadinessCheck:
     # An earlier release has stored the findings that `assess` adds among those of the check.
     added_rules = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
     own_findings = [todo for todo in doc["todo"] if not todo["rule"].startswith(added_rules)]
-    observed = [Todo(**todo) for todo in doc.get("observed", own_findings)]
+    observed = [CheckFinding(**todo) for todo in doc.get("observed", own_findings)]
     for index, about in enumerate(doc.get("about", ())):
         observed[index] = replace(observed[index], about=str(about))
     gap_docs = doc["gaps"]
@@ -635,7 +635,7 @@ def _parse_check(doc: Any) -> ReadinessCheck:
         fine=tuple(doc["fine"]),
         known=tuple(doc["known"]),
         ended_ms=int(doc["ended_ms"]),
-        gaps=_parse_optional_list(gap_docs, lambda gap: Todo(**gap)),
+        gaps=_parse_optional_list(gap_docs, lambda gap: CheckFinding(**gap)),
         has_unknowns=bool(doc.get("has_unknowns")),
         open_gaps=_parse_optional_list(open_gap_docs, Gap.from_json),
         subjects=dict(doc.get("subjects", {})),

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from drengine.actions.rules.roles import role_name
 from drengine.common.json_values import mapping, objects, text
 from drengine.engine.state.run import RunState, StepStatus
-from drengine.estate.check_findings import TEMPORARY_ROLES, Todo
+from drengine.estate.check_findings import TEMPORARY_ROLES, CheckFinding
 from drengine.estate.differences.fixes import removal_command
 from drengine.estate.hsm.roles import CRYPTO_OFFICER
 from drengine.estate.recovery.purpose import steps_that
@@ -18,7 +18,7 @@ from drengine.runbook.types.catalogue import READ_ACCESS
 from drengine.runs.status.view import RunView
 
 
-def find_temporary_roles(view: RunView) -> list[Todo]:
+def find_temporary_roles(view: RunView) -> list[CheckFinding]:
     """Return a finding for each role that the run has yet to remove, by its journal."""
     if view.root.status.is_over:  # its follow-up run and the daily check read the HSM's roles
         return []
@@ -33,7 +33,7 @@ def find_temporary_roles(view: RunView) -> list[Todo]:
             remove = removal_command(hsm, scope, role, principal)
             advice = f"The repair removes it if it continues. To remove it now: {remove}"
             about = f"{principal} {role} {scope}"
-            findings.append(Todo(TEMPORARY_ROLES, message, advice, about=about))
+            findings.append(CheckFinding(TEMPORARY_ROLES, message, advice, about=about))
     return findings
 
 

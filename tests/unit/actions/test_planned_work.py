@@ -25,7 +25,7 @@ from support.access_readings import (
 from drengine.actions import planned_work
 from drengine.actions.access.found_causes import is_repaired, list_found_causes
 from drengine.actions.action import Present
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.access.reading import Barrier, Unread
 from drengine.estate.consumers.kinds import DISK_SET
 
@@ -76,7 +76,7 @@ def test_a_switch_that_a_step_finds_done(monkeypatch, action, was_done, sends, r
     ctx = SimpleNamespace(
         sends=sends,
         refused=refused,
-        target=NamedHsm(*HOST.split(".", 1)),
+        target=NamedKeyStore(*HOST.split(".", 1)),
         values={"group": {"members": [member]}, "consumer": consumer, "to": "North Europe"},
         cloud=SimpleNamespace(
             sql=SimpleNamespace(protector=read), consumers=SimpleNamespace(read=read)

@@ -8,7 +8,7 @@ from support.snapshots import PIPE, WIDE, assert_snapshot, screen_text
 
 from drengine.cli.check import tasks
 from drengine.cli.evidence.readiness_screen import format_details, format_summary
-from drengine.estate.check_findings import PROTECTION, Recommendation, Todo
+from drengine.estate.check_findings import PROTECTION, CheckFinding, Recommendation
 from drengine.estate.recovery.loss_forecast import LOSSES, OPEN, Forecast, LossForecast
 from drengine.estate.recovery.outcome import MissingFacts
 from drengine.estate.recovery.region_stages import AwaitedRegion
@@ -21,8 +21,10 @@ from drengine.runs.history.protection import Protection, ProtectionStage
 
 ADVICE = "no lock was found that protects the HSM from deletion"
 NOTE = "the connection of sqlmi-a to the HSM was not tested"
-NO_QUORUM = Todo("custodians", "no quorum can be reached", "Run: drengine join", stops=True)
-PURGEABLE = Todo("purge", "purge protection is off", "az keyvault update-hsm --hsm-name contoso")
+NO_QUORUM = CheckFinding("custodians", "no quorum can be reached", "Run: drengine join", stops=True)
+PURGEABLE = CheckFinding(
+    "purge", "purge protection is off", "az keyvault update-hsm --hsm-name contoso"
+)
 
 
 def readiness_with(*findings, alone=("sqlmi-c",)):
@@ -43,9 +45,15 @@ def after_outage(instances):
     names = tuple(f"sqlmi-{number:03}" for number in range(instances))
     return readiness_with(
         PURGEABLE,
-        *(Todo(PROTECTION, f"{name} is missing", "Run: drengine recover") for name in names),
-        *(Todo("gap", f"{name} can't be read", f"Get Reader on {name}.") for name in names),
-        *(Todo("key", f"{name} has no key", "Restore its role.", stops=True) for name in names),
+        *(
+            CheckFinding(PROTECTION, f"{name} is missing", "Run: drengine recover")
+            for name in names
+        ),
+        *(CheckFinding("gap", f"{name} can't be read", f"Get Reader on {name}.") for name in names),
+        *(
+            CheckFinding("key", f"{name} has no key", "Restore its role.", stops=True)
+            for name in names
+        ),
         alone=names,
     )
 
@@ -66,7 +74,9 @@ def test_300_instances_take_no_more_lines_than_ten():
 
 
 def test_a_full_screen_keeps_every_cause_and_the_remedy_for_what_stops_a_recovery():
-    warnings = [Todo(f"rule-{number}", f"cause {number}.", f"fix {number}") for number in range(40)]
+    warnings = [
+        CheckFinding(f"rule-{number}", f"cause {number}.", f"fix {number}") for number in range(40)
+    ]
     screen = screen_text(format_summary(readiness_with(*warnings, NO_QUORUM), WIDE))
     assert all(warning.message in screen for warning in warnings)
     assert screen.index(NO_QUORUM.advice) < screen.index(warnings[0].message)
@@ -135,10 +145,12 @@ def test_the_first_line_claims_only_what_was_done(folder, test, line):
     assert replace(readiness_with().last, backup=folder, backup_test=test).describe_backup() == line
 
 
-SILENT = Todo("gap", "the settings are old: its primary region doesn't respond", "Repair it.")
-UNANSWERED = Todo("unread", "reading mi-a: management.azure.com answered 503", "Repair it.")
-FORBIDDEN = Todo("gap", "reading mi-c: management.azure.com answered 403", "Get Reader.")
-NOT_COMPARED = Todo(PROTECTION, "the estate has not been compared", "")
+SILENT = CheckFinding(
+    "gap", "the settings are old: its primary region doesn't respond", "Repair it."
+)
+UNANSWERED = CheckFinding("unread", "reading mi-a: management.azure.com answered 503", "Repair it.")
+FORBIDDEN = CheckFinding("gap", "reading mi-c: management.azure.com answered 403", "Get Reader.")
+NOT_COMPARED = CheckFinding(PROTECTION, "the estate has not been compared", "")
 
 
 def missing_while_down():

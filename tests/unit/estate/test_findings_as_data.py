@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from drengine.actions.key_use.key_users import describe_region_gap, gap_task, region_gap_task
 from drengine.engine.state.tasks import ManualTask
-from drengine.estate.check_findings import PROTECTION, Todo, find_unanswered_reads
+from drengine.estate.check_findings import PROTECTION, CheckFinding, find_unanswered_reads
 from drengine.estate.recovery.earlier_tasks import is_about_gap, waits_for_region
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 
@@ -34,18 +34,18 @@ def test_the_task_of_an_earlier_release_is_known_by_its_words():
 
 
 def test_only_a_read_that_an_outage_has_failed_is_explained_by_the_lost_region():
-    silent, down, refused = (Todo("gap", text, "") for text in ("a", "b", "c"))
+    silent, down, refused = (CheckFinding("gap", text, "") for text in ("a", "b", "c"))
     subjects = {
         "a": "/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/managedHSMs/hsm",
         "b": "/subscriptions/s/providers 503 ServiceUnavailable",
         "c": "/subscriptions/s/providers 403 AuthorizationFailed",
     }
-    findings = [Todo(PROTECTION, "d", ""), silent, down, refused]
+    findings = [CheckFinding(PROTECTION, "d", ""), silent, down, refused]
     assert find_unanswered_reads(findings, subjects) == [silent, down]
 
 
 def test_a_refresh_ends_the_finding_about_that_standby_only():
-    todo = (Todo("standby", "a", ""), Todo("standby", "b", ""))
+    todo = (CheckFinding("standby", "a", ""), CheckFinding("standby", "b", ""))
     check = ReadinessCheck("r-1", "hsm", True, 0, todo, subjects={"a": "spare", "b": "other"})
     readiness = HsmReadiness(hsm="hsm", checks=(check,), todo=todo)
     assert readiness.as_of(1, 10, {"spare": 5}).todo == todo[1:]

@@ -17,7 +17,7 @@ from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.azure_resources import Database, FailoverGroup
 from drengine.estate.recovery.rows import WRITTEN_OFF, Health, ResourceRow
 from drengine.present.focus import Focus
-from drengine.present.outages import StoreName, list_outages, list_unread
+from drengine.present.outages import KeyStoreName, list_outages, list_unread
 from drengine.present.watch import TenantWatch
 from drengine.protect.scan.result import judge_tenant
 from drengine.runs.status.overview import Overview
@@ -25,7 +25,7 @@ from drengine.runs.status.overview import Overview
 MINUTE = 60_000
 ONE, TWO = renamed(healthy_vault(), "kv1", "mi-1"), renamed(healthy_vault(), "kv2", "mi-2")
 MI_1, MI_2 = (reading.consumers[0].resource.id for reading in (ONE, TWO))
-KV_1, KV_2 = StoreName("kv1", is_vault=True), StoreName("kv2", is_vault=True)
+KV_1, KV_2 = KeyStoreName("kv1", is_vault=True), KeyStoreName("kv2", is_vault=True)
 FOG = FailoverGroup("/fog", "fog", "rg", "northeurope", "Secondary", "SUSPENDED", MI_1, MI_2)
 UNAVAILABLE = AzureError("503", status=503, transient=True)
 

@@ -29,7 +29,7 @@ def admit(monkeypatch):
         sql = SimpleNamespace(validate_key=AsyncMock(return_value=KeyValidation(code)))
         plan = {"deleted": {"name": "target"}, "groups": [{"members": [MEMBER]}]}
         cloud = SimpleNamespace(sql=sql, hsm=lambda _: None)
-        await admission.require_admission(
+        await admission.require_private_access(
             context(cloud, plan=plan, inputs={"inventory": None}), hsm
         )
         return sql.validate_key.await_count

@@ -12,7 +12,7 @@ from support.fake_reads import CONTAINER, context, target
 from drengine.actions.backups.obstacles import refuse_obstacles
 from drengine.actions.lookup.subfolders import find_in_subfolders
 from drengine.azure.subscription import parse_storage_account
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import InputError, NotAuthorized
 from drengine.common.gather import Listing
 from drengine.common.secret import USER_DELEGATION
@@ -23,7 +23,7 @@ from drengine.recover.planner.restore_options import read_restore_options
 
 OLD, NEW = "mhsm-source-2026111010120000", "mhsm-source-2026111110120000"
 OTHER = "https://other.blob.core.windows.net/backups"
-SOURCE = NamedHsm("source", "managedhsm.azure.net")
+SOURCE = NamedKeyStore("source", "managedhsm.azure.net")
 KEY = {"keySource": "Microsoft.Keyvault", "keyvaultproperties": {"keyvaulturi": SOURCE.uri}}
 ENCRYPTED, PRIVATE = {"encryption": KEY}, {"publicNetworkAccess": "Disabled"}
 SAS = {"storage_sas": USER_DELEGATION}

@@ -13,7 +13,7 @@ from support.fake_reads import context
 from drengine.actions.consumers.has_key import KeyStateReader
 from drengine.actions.consumers.remedy import find_remedy
 from drengine.azure.consumers import parse_graph_row
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.estate.azure_resources import (
     Consumer,
@@ -206,7 +206,7 @@ def test_an_hsm_that_cannot_be_read_from_here_does_not_put_a_healthy_instance_in
 
 def remedy_command(azure: Azure) -> str:
     state = asyncio.run(azure.reader().read_consumer(azure.consumer))
-    hsm = NamedHsm("target", "managedhsm.azure.net")
+    hsm = NamedKeyStore("target", "managedhsm.azure.net")
     return find_remedy(azure.consumer, state, hsm, "s").command
 
 
@@ -329,7 +329,7 @@ def test_data_actions_are_matched_with_their_wildcards():
     ],
 )
 def test_the_remedy_names_what_removes_the_cause(kind, cause, words):
-    hsm = NamedHsm("target", "managedhsm.azure.net")
+    hsm = NamedKeyStore("target", "managedhsm.azure.net")
     remedy = find_remedy(replace(DISKS, type=kind), KeyState(cause, ""), hsm, "s")
     assert words in f"{remedy.advice}: {remedy.command}"
 

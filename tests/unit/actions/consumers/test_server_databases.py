@@ -14,7 +14,7 @@ from drengine.actions.consumers.repoint_consumer import REVALIDATE
 from drengine.actions.consumers.server_databases import list_not_online, read_dropped
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.azure.sql import parse_database, parse_protector
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.times import instant_ms
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_state import Cause, HsmRoster, KeyState
@@ -22,7 +22,7 @@ from drengine.estate.consumers.kinds import SQL_DATABASE, SQL_SERVER, change_com
 from drengine.estate.recovery.outcome import Loss
 from drengine.runbook.types.findings import Severity
 
-HSM = NamedHsm("old", "managedhsm.azure.net")
+HSM = NamedKeyStore("old", "managedhsm.azure.net")
 KID = f"https://{HSM.host}/keys/tde/v1"
 ID = "/subscriptions/s/resourceGroups/g/providers/Microsoft.Sql/servers/shop"
 SERVER = Consumer(ID, SQL_SERVER, "shop", "g", "westeurope", "s", KID)

@@ -8,8 +8,8 @@ import pytest
 
 from drengine.actions.consumers.server_tasks import find_former_host, sql_server_tasks
 from drengine.actions.daily_check.named_servers import named_server_findings
-from drengine.common.addresses import NamedHsm
-from drengine.estate.check_findings import Todo
+from drengine.common.addresses import NamedKeyStore
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.hsm.roles import CRYPTO_AUDITOR, CRYPTO_SERVICE_USER
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.runbook.types.catalogue import READ_ACCESS
@@ -60,7 +60,10 @@ def test_a_missing_role_is_reported_with_the_command_that_assigns_it(assigned):
 
 def test_the_headline_does_not_say_that_a_server_would_make_a_recovery_fail():
     (finding,) = check("gone")
-    todo = (Todo(finding.rule, finding.message, "", stops=True), Todo("roles", "", "", stops=True))
+    todo = (
+        CheckFinding(finding.rule, finding.message, "", stops=True),
+        CheckFinding("roles", "", "", stops=True),
+    )
     last = ReadinessCheck("r-1", "prod", False, 0, todo)
     assert HsmReadiness("prod", (last,), todo).headline.startswith(
         "✗ prod: 2 findings, 1 of them would make a recovery fail, 1 of them would leave a SQL"
@@ -77,7 +80,7 @@ def tasks_after_loss_of(former, by_action=None):
         {"name": name, "instance": name, "kind": kind, "keys": [kind], "principal": "abc"}
         for name, kind in (("SQL01", "primary"), ("SQL02", "secondary"))
     ]
-    target, signed = NamedHsm("new", "hsm.test"), SimpleNamespace(sql_servers=servers)
+    target, signed = NamedKeyStore("new", "hsm.test"), SimpleNamespace(sql_servers=servers)
     ctx = SimpleNamespace(target=target, signed=signed, run_class="incident")
     ctx.by_action, ctx.first_outputs = by_action or {}, lambda _: {}
     return sql_server_tasks(ctx, f"{former}.hsm.test")
@@ -99,7 +102,7 @@ def test_under_the_old_name_a_task_changes_nothing_and_replaces_no_open_switch()
     ("inputs", "former"), [({"source_hsm": "left"}, "left.hsm.test"), ({}, "new.hsm.test")]
 )
 def test_a_failback_searches_its_target_but_servers_come_from_its_source(inputs, former):
-    source, target = NamedHsm("left", "hsm.test"), NamedHsm("new", "hsm.test")
+    source, target = NamedKeyStore("left", "hsm.test"), NamedKeyStore("new", "hsm.test")
     ctx = SimpleNamespace(source=source, target=target, inputs=inputs)
     assert find_former_host(ctx, target.host) == former
 

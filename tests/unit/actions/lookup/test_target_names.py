@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from drengine.actions.lookup.target import instance_key_name, key_parts, kid_on
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import HSM_NAME
 from drengine.common.errors import InputError
 
@@ -47,7 +47,7 @@ def test_a_key_without_a_version_stays_without_one(tail):
     ],
 )
 def test_an_hsm_has_its_global_name_and_one_in_each_region(host, own):
-    assert NamedHsm("Old", "managedhsm.azure.net").holds(f"https://{host}/keys/k") is own
+    assert NamedKeyStore("Old", "managedhsm.azure.net").holds(f"https://{host}/keys/k") is own
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_what_is_no_key_identifier_is_refused(kid):
 
 @given(st.from_regex(r"[A-Za-z](-?[A-Za-z0-9]){2,11}", fullmatch=True))
 def test_every_legal_name_gives_a_host_of_its_own(name):
-    hsm = NamedHsm(name, "managedhsm.azure.net")
+    hsm = NamedKeyStore(name, "managedhsm.azure.net")
     assert hsm.uri == f"https://{name.lower()}.managedhsm.azure.net/"
     assert hsm.holds(hsm.uri)
     assert HSM_NAME.fullmatch(name)

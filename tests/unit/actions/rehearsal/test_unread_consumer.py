@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 
 from drengine.actions.rehearsal import delete_copy
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_users import KeyUsers
 
@@ -21,7 +21,7 @@ def test_a_disk_in_a_lost_region_isnt_said_to_have_a_key_of_the_new_hsm(monkeypa
     users = KeyUsers((disks("lost", "old"), disks("own", "new")), ())
     monkeypatch.setattr(delete_copy, "is_practice_with_sql", lambda _: False)
     monkeypatch.setattr(delete_copy, "users_of", lambda *_, **__: asyncio.sleep(0, users))
-    ctx = SimpleNamespace(target=NamedHsm("new", "managedhsm.azure.net"))
+    ctx = SimpleNamespace(target=NamedKeyStore("new", "managedhsm.azure.net"))
     reasons = asyncio.run(delete_copy._linked_consumers(ctx))
     assert [("lost" in reason, "linked" in reason) for reason in reasons] == [
         (False, True),

@@ -13,7 +13,7 @@ from support.snapshots import PIPE
 
 from drengine.cli import progress
 from drengine.cli.recover import show
-from drengine.cli.recover.describe_options import list_doubts
+from drengine.cli.recover.describe_options import list_caveats
 from drengine.cli.recover.questions import TerminalQuestions
 from drengine.engine.state.records import RecordType
 from drengine.recover.planner.compare_options import AssessedLoss
@@ -100,7 +100,7 @@ def test_the_diagnosis_comes_before_the_question_for_the_time(purged, capsys, mo
 
 def test_a_sql_server_on_a_machine_is_said_to_need_a_script():
     at_risk = ConsumersAtRisk(unconfirmed=["app", "SQL Server S"], scripted=["SQL Server S"])
-    assert list_doubts(Mock(at_risk=at_risk)) == [
+    assert list_caveats(Mock(at_risk=at_risk)) == [
         ("Not confirmed that these accept a new key URI", ["app"]),
         ("Each of these needs a script and a restart after the run", ["SQL Server S"]),
     ]

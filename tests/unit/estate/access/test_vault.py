@@ -23,8 +23,8 @@ from drengine.estate.access.chain import CauseKind, GrantRole, Link, LinkState, 
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.network import ENDPOINT_OR_FIREWALL
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
-from drengine.estate.access.vault_doubts import advise_on_doubts
 from drengine.estate.access.vault_reading import KeyCopy, VaultRole
+from drengine.estate.access.vault_unread import advise_on_unread_links
 from drengine.estate.azure_resources import KeyIdentity
 from drengine.estate.consumers.key_validation import KeyValidation
 from drengine.estate.consumers.kinds import DISK_SET, STORAGE_ACCOUNT
@@ -66,7 +66,7 @@ def test_the_printed_undelete_repeats_the_tags_that_a_policy_may_require():
 
 def test_a_vault_that_is_not_found_is_unknown_and_not_lost():
     reading = with_vault(healthy_vault(), live=None, why_unknown="not found")
-    assert (state(reading, Link.HSM), diagnose(reading).causes) == (LinkState.UNREAD, ())
+    assert (state(reading, Link.KEY_STORE), diagnose(reading).causes) == (LinkState.UNREAD, ())
 
 
 def test_a_vault_that_answers_nobody_has_no_repair():
@@ -157,7 +157,7 @@ def test_a_new_identity_gets_its_policy_before_it_is_attached():
 
 
 def advised_commands(reading):
-    lines = advise_on_doubts(reading, diagnose(reading), "me")
+    lines = advise_on_unread_links(reading, diagnose(reading), "me")
     return [line[line.index("az ") :] for line in lines]
 
 

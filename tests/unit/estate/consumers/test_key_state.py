@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.consumers.key_state import (
     Cause,
     ConsumerReading,
@@ -20,7 +20,7 @@ from drengine.estate.consumers.key_state import (
 from drengine.estate.consumers.key_validation import KeyValidation
 from drengine.estate.recovery.outcome import KeyCount, qualify_verdict
 
-OLD, NEW = (NamedHsm(name, "managedhsm.azure.net") for name in ("old", "new"))
+OLD, NEW = (NamedKeyStore(name, "managedhsm.azure.net") for name in ("old", "new"))
 ON_OLD, ON_NEW = (f"{hsm.uri}keys/tde/1" for hsm in (OLD, NEW))
 MOVED = HsmRoster(NEW, (OLD,))
 YES, NO, UNKNOWN = HasKey.YES, HasKey.NO, HasKey.UNKNOWN

@@ -8,10 +8,10 @@ from support.vault_readings import USE, VAULT, VAULT_KID, healthy_vault, with_se
 
 from drengine.actions.access.read_access import read_consumer
 from drengine.actions.consumers.remedy import find_remedy
-from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
+from drengine.actions.vault_repair.vault_endpoints import read_endpoint_faults
 from drengine.azure.consumers import parse_encryption_scope, parse_graph_row
 from drengine.azure.tenant_vaults import parse_vault_resource
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.access.chain import CauseKind, Diagnosis, GrantRole, Link, LinkState
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import ConsumerAccess, RecordedAccess
@@ -171,7 +171,7 @@ def test_in_an_hsm_a_mention_lacks_a_role_only_if_it_had_one_and_no_run_grants_o
 
 
 def test_an_hsms_remedy_grants_the_identity_that_uses_the_key_and_not_the_first():
-    hsm = NamedHsm("contoso", "managedhsm.azure.net")
+    hsm = NamedKeyStore("contoso", "managedhsm.azure.net")
     encryption = {**FLEXIBLE, "primaryKeyURI": f"{hsm.uri.rstrip('/')}/keys/tde"}
     server = find(POSTGRES, {"dataEncryption": encryption}, host=hsm.host)
     remedy = find_remedy(server, KeyState(Cause.NO_ROLE, "", server.key_uri), hsm, "sub")
@@ -190,7 +190,7 @@ async def test_a_disabled_encryption_scope_is_no_running_consumer():
             account, {"name": "old", "properties": {**key, "state": state}}
         )
         access = await read_consumer(
-            None, NamedHsm("kv", "vault.azure.net"), scope, is_current=True
+            None, NamedKeyStore("kv", "vault.azure.net"), scope, is_current=True
         )
         assert (access is not None) == is_running
 

@@ -8,7 +8,7 @@ from copy import deepcopy
 
 import pytest
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.times import DAY_MS, utc_text
 from drengine.estate.consumers.key_state import DISABLED, EXPIRED, NOT_VALID_YET
 from drengine.estate.differences.check_snapshot import MISSING, batch_of
@@ -82,7 +82,7 @@ class Estate:
             **members,
         }
         named = None if applications is None else dict(applications)
-        hsm = NamedHsm(name, "managedhsm.azure.net")
+        hsm = NamedKeyStore(name, "managedhsm.azure.net")
         lost = self.compare(self.previous, inventory, hsm, named)
         self.previous = json.loads(json.dumps({**inventory, "lost": lost}))
         return lost

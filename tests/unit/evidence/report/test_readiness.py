@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.evidence.report.readiness import ReadinessCheck
 from drengine.evidence.report.render import render_readiness
 from drengine.kit.open_work import OpenWork
@@ -15,9 +15,9 @@ from drengine.runs.past_checks.history import HsmHistory
 from drengine.runs.past_checks.lost_resources import ResourceTracker
 
 DAY = 86_400_000
-FULL = Todo("backup", "the container is <full>", "Make room.", stops=True)
+FULL = CheckFinding("backup", "the container is <full>", "Make room.", stops=True)
 DRILL = RunOutcome("r-drill", ("contoso-hsm",), practised_ms=1)
-OLD_KEY = Todo("expiry", "key a expires on 2027-01-01", "Rotate it.")
+OLD_KEY = CheckFinding("expiry", "key a expires on 2027-01-01", "Rotate it.")
 
 
 def assess(checks, now_ms, drills=(DRILL,), refreshes=None):
@@ -61,7 +61,7 @@ def test_what_was_mended_is_shown_with_its_days():
 
 @pytest.mark.parametrize(("began", "is_left"), [(2, False), (0, True)])
 def test_a_standby_is_missed_no_longer_once_it_was_refreshed(began, is_left):
-    lacks = Todo("standby", "Contoso-B lacks 1 keys in use", "Refresh it.", stops=True)
+    lacks = CheckFinding("standby", "Contoso-B lacks 1 keys in use", "Refresh it.", stops=True)
     check = ReadinessCheck(
         "r-1", "contoso-hsm", is_lab=False, at_ms=DAY, todo=(lacks,), ended_ms=DAY
     )
@@ -121,7 +121,7 @@ def test_the_page_escapes_what_a_service_says():
 
 
 def test_a_gap_is_a_finding_only_on_the_day_when_it_first_appears():
-    old, new = (Todo("gap", f"principal {name} may use all keys", "") for name in "ab")
+    old, new = (CheckFinding("gap", f"principal {name} may use all keys", "") for name in "ab")
     days = [(old,), (old,), None, (old, new), (old, new)]
     checks = [
         ReadinessCheck(f"r-{day}", "contoso-hsm", is_lab=False, at_ms=day * DAY, todo=(), gaps=gaps)

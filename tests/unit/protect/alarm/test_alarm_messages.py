@@ -52,7 +52,7 @@ class Job:
             self.result = judge_tenant(tenant, (), self.ignored, spent=self.state.spent)
             update.apply_result(self.result, self.ignored)
         self.state = update.state
-        return update.doubts
+        return update.unconfirmed
 
 
 @pytest.mark.parametrize(

@@ -11,14 +11,14 @@ from support.fake_hsms import ListedHsms
 from support.fake_reads import context, target
 
 from drengine.actions.daily_check.standby_keys import standby_findings
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError, InputError
 from drengine.estate.azure_resources import Consumer, Instance, InstanceKey, KeyVersion, Protector
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.hsm.standby import Standby
 from drengine.protect.readiness.standby import read_standby
 
-SOURCE = NamedHsm("source", "managedhsm.azure.net")
+SOURCE = NamedKeyStore("source", "managedhsm.azure.net")
 REFRESHED = "1970-01-01T01:00:00Z"
 EVENTS = Consumer("/e", "microsoft.eventhub/namespaces", "events", "rg", "", "s", SOURCE.uri)
 

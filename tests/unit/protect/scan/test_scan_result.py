@@ -14,8 +14,8 @@ from drengine.cli.layout import Layout
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.azure_resources import Database, FailoverGroup, InstanceKey, KeyVersion
 from drengine.present.reading import (
+    KeyStoreReading,
     KeyUser,
-    StoreReading,
     VaultPair,
     find_pairs,
     list_further_keys,
@@ -153,7 +153,7 @@ def test_ignoring_a_missing_version_does_not_hide_the_next_rotation():
 
 def test_ignoring_a_linked_version_does_not_hide_it_as_a_protector():
     disabled = with_version(SAFE, enabled=False)
-    store = StoreReading(replace(SAFE, consumers=(), keys=()), disabled, True)
+    store = KeyStoreReading(replace(SAFE, consumers=(), keys=()), disabled, True)
     (accepted,) = levels_of(replace(tenant_of(), stores=(store,)))
     assert list(levels_of(tenant_of(disabled), accepted).values()) == ["broken"]
 

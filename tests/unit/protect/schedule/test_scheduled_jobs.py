@@ -18,7 +18,7 @@ from support.notices import NoticesTo
 
 from drengine.common.errors import GuardError, InputError, InputFileError
 from drengine.estate.azure_resources import StorageAccount
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.key_validation import VALIDATE_ACTION
 from drengine.estate.consumers.kinds import DISK_SET, MANAGED_INSTANCE, SQL_SERVER
@@ -340,7 +340,9 @@ def test_each_address_has_its_own_result_and_a_failure_only_warns(site, server, 
         kit.reporter = NoticesTo((warnings := []).append)
         assert [not why for _, why in send_test(kit)] == [False, True, False]
         notify_findings(kit, "contoso-hsm", "Protected", [])
-        notify_findings(kit, "contoso-hsm", "Not protected", [Todo("a", "text", "advice")] * 2)
+        notify_findings(
+            kit, "contoso-hsm", "Not protected", [CheckFinding("a", "text", "advice")] * 2
+        )
     sent = [(one["type"], len(one["data"]["findings"])) for one in server.events]
     assert sent == [("drengine.check.test", 0), ("drengine.check.findings", 2)]
     assert sum("notifications --send" in one for one in warnings) == 2

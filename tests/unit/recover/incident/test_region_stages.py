@@ -10,7 +10,7 @@ import pytest
 
 from drengine.engine.state.run import LEFT_OUT, RunStatus
 from drengine.estate.recovery.purpose import CHECKS_FAILOVER
-from drengine.estate.recovery.region_stages import AwaitedRegion, WayHome
+from drengine.estate.recovery.region_stages import AwaitedRegion, Failback
 from drengine.estate.session_knowledge import IndexedHsm
 from drengine.recover.incident import failover_runs, new_outage, region_stages
 from drengine.recover.incident.next_action import Health
@@ -19,7 +19,7 @@ from drengine.runs.history.recoveries import IncidentRunKind
 
 def test_the_failback_of_an_hsm_announces_its_failovers_although_no_group_was_read():
     original: Any = SimpleNamespace(name="prod")
-    offer = " ".join(WayHome("westeurope", "prod2", groups=(), hsm=original).describe())
+    offer = " ".join(Failback("westeurope", "prod2", groups=(), hsm=original).describe())
     assert "Planned failover to westeurope: any other failover group" in offer
 
 
@@ -32,10 +32,10 @@ def test_the_failback_of_an_hsm_announces_its_failovers_although_no_group_was_re
         ({"to": "westeurope", "fail_back": True}, False),
     ],
 )
-def test_only_a_failover_that_ends_in_the_region_is_the_way_home(monkeypatch, inputs, leads_home):
+def test_only_a_failover_that_ends_in_the_region_is_the_failback(monkeypatch, inputs, leads_home):
     monkeypatch.setattr(failover_runs, "actions_of", lambda _: {CHECKS_FAILOVER})
     monkeypatch.setattr(failover_runs, "_list_runs", lambda *_, **__: [("r", {"inputs": inputs})])
-    run = failover_runs.find_open_way_home(MagicMock(), "incident", "westeurope")
+    run = failover_runs.find_open_failback(MagicMock(), "incident", "westeurope")
     assert run == ("r" if leads_home else None)
 
 
@@ -62,13 +62,13 @@ def test_only_a_planned_failover_is_offered_without_a_backup(
 def test_the_third_stage_is_not_asked_about_again_once_a_failback_is_possible(
     monkeypatch, accepted, questions
 ):
-    monkeypatch.setattr(region_stages, "read_way_home", lambda *_: WayHome("westeurope", "prod"))
+    monkeypatch.setattr(region_stages, "read_failback", lambda *_: Failback("westeurope", "prod"))
     monkeypatch.setattr(region_stages, "_find_open_failover", lambda *_: None)
-    session = MagicMock(has_offered_way_home=False, has_asked_about_return=False, driven_runs=[])
+    session = MagicMock(has_offered_failback=False, has_asked_about_return=False, driven_runs=[])
     session.request.inputs = {"accept_missing": accepted}
     session.operator.agrees.return_value = False
     follow_up = MagicMock(kind=IncidentRunKind.PROTECTION, accepted=frozenset())
-    assert region_stages.agree_on_way_home(session, [follow_up]) is None
+    assert region_stages.agree_on_failback(session, [follow_up]) is None
     assert (session.has_asked_about_return, session.operator.agrees.call_count) == (True, questions)
 
 
@@ -107,6 +107,6 @@ def test_the_end_of_a_failback_names_only_the_groups_that_its_run_has_moved(left
     view.root.first_record = {"inputs": {"failover_groups": ["/groups/fog-a"]}}
     view.states = {"r-1": MagicMock(steps={"fail-over": MagicMock(outputs={LEFT_OUT: left_out})})}
     groups: Any = [SimpleNamespace(name="fog-a"), SimpleNamespace(name="fog-b")]
-    region_stages._drive_failover(session, MagicMock(), WayHome("westeurope", "prod", groups))
+    region_stages._drive_failover(session, MagicMock(), Failback("westeurope", "prod", groups))
     [line] = session.reporter.notice.call_args.args
     assert ("primary of fog-a" in line, "fog-b" in line) == (is_named, False)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from support.fake_reads import target
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.estate.session_knowledge import RecordedHsm
 from drengine.recover.planner.consumers_at_risk import Regions, consumers_at_risk
@@ -108,7 +108,7 @@ def test_without_such_a_group_nothing_is_offered_and_every_consumer_is_named():
 
 @pytest.mark.parametrize("runbook", [FAIL_OVER, REBUILD, TAKE_OVER])
 def test_an_hsm_elsewhere_is_known_to_leave_the_consumers_of_the_lost_region_behind(runbook):
-    lost = NamedHsm("prod", "managedhsm.azure.net")
+    lost = NamedKeyStore("prod", "managedhsm.azure.net")
     servers = [
         SimpleNamespace(name=name, type=SQL_SERVER, location=region, key_uri=f"{lost.uri}keys/k/1")
         for name, region in (("shop", WEST), ("crm", NORTH))

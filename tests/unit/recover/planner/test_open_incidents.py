@@ -9,7 +9,7 @@ import pytest
 from support.kits import Site, signer
 
 from drengine.common.errors import GuardError
-from drengine.estate.check_findings import PROTECTION, Todo
+from drengine.estate.check_findings import PROTECTION, CheckFinding
 from drengine.kit.results import OUTCOMES, RunOutcome
 from drengine.recover.planner import open_incidents
 from drengine.recover.planner.cases import Case, Offer
@@ -116,7 +116,10 @@ def test_an_hsm_that_got_another_security_domain_is_not_advised(planned, has_upl
     ("missing", "problem"),
     [
         ((), "It responds"),
-        ((Todo(PROTECTION, "", ""),), "new isn't protected since the recovery r-1. It responds"),
+        (
+            (CheckFinding(PROTECTION, "", ""),),
+            "new isn't protected since the recovery r-1. It responds",
+        ),
     ],
 )
 def test_a_working_hsm_that_was_never_protected_again_is_reported(tmp_path, missing, problem):

@@ -10,7 +10,7 @@ from support.chain_states import reading_of
 from support.fake_reads import target
 from support.purged_hsm import FILES, LOST_AT, NO_ONE, SHOP, consumer, purged
 
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import GuardError
 from drengine.estate.consumers.kinds import DISK_SET, SQL_DATABASE
 from drengine.estate.hsm.standby import Standby
@@ -43,7 +43,7 @@ from drengine.runbook.types.plan import CloudIdentity
 
 __all__ = ["purged"]  # a fixture
 
-PROD = NamedHsm("prod", "managedhsm.azure.net")
+PROD = NamedKeyStore("prod", "managedhsm.azure.net")
 NEW_NAME, OLD_NAME, STANDBY = (REBUILD, False), (REBUILD, True), (TAKE_OVER, False)
 
 

@@ -627,7 +627,7 @@ def end_of_recover(estate, recovery, capsys, kit=None):
         late_verdicts=dict,
         asks_gates=False,
         returned_hsm="",
-        way_home=None,
+        failback=None,
     )
     show_end.show_end(session, view, result_from_evidence(estate.store, view), verbose=False)
     return capsys.readouterr().out

@@ -10,7 +10,7 @@ from support.kits import Site
 from support.notices import NoticesTo
 
 from drengine.common.errors import RunbookError
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.host.home import Home
 from drengine.host.sign_in import SignIn
@@ -61,7 +61,7 @@ def check(folder, monkeypatch, *todo):
 
 @pytest.mark.parametrize(("stops", "beats"), [((), 1), ((False,), 1), ((False, True), 0)])
 def test_only_a_blocking_finding_withholds_it(tmp_path, monkeypatch, monitor, stops, beats):
-    said = check(tmp_path, monkeypatch, *(Todo("a", "b", "c", one) for one in stops))
+    said = check(tmp_path, monkeypatch, *(CheckFinding("a", "b", "c", one) for one in stops))
     assert (monitor.beats, "failed" in said) == ([PATH] * beats, False)
 
 

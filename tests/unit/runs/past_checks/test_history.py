@@ -28,7 +28,7 @@ from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.tasks import ManualTask
 from drengine.engine.trust.approval import ApprovalStatement, Asked
 from drengine.engine.trust.signatures import sign_envelope
-from drengine.estate.check_findings import Todo
+from drengine.estate.check_findings import CheckFinding
 from drengine.estate.consumers.kinds import DISK_SET
 from drengine.estate.differences.handover import describe_differences
 from drengine.estate.differences.inventory_losses import new_lost_entry
@@ -271,7 +271,7 @@ def test_the_newest_check_says_which_left_over_hsms_are_needed(site):
 
 
 def test_a_failed_or_offline_check_keeps_the_known_gaps(site):
-    old, new = Todo("gap", "old", ""), Todo("gap", "new", "")
+    old, new = CheckFinding("gap", "old", ""), CheckFinding("gap", "new", "")
     put_check(site, (old,))
     put_check(site, None)
     put_check(site, (), KitUnavailable("down"))
@@ -282,7 +282,9 @@ def test_a_failed_or_offline_check_keeps_the_known_gaps(site):
 
 
 APPS, HR = (f"{digit * 8}-0000-4000-8000-{digit * 12}" for digit in "12")
-APPS_GAP, HR_GAP = (Todo("gap", f"listing the subscription {id_}: 403", "") for id_ in (APPS, HR))
+APPS_GAP, HR_GAP = (
+    CheckFinding("gap", f"listing the subscription {id_}: 403", "") for id_ in (APPS, HR)
+)
 APPS_ID, HR_ID = gap_id(APPS_GAP.message), gap_id(HR_GAP.message)
 DISKS, FILES = (f"/subscriptions/{APPS}/resourcegroups/g/{name}" for name in ("disks", "files"))
 
@@ -352,7 +354,7 @@ def test_an_acceptance_covers_only_the_recorded_resources_that_the_gap_hid_then(
 
 
 def test_a_finding_that_cannot_be_accepted_gets_the_open_ones_with_their_texts(site):
-    check_next_day(site, APPS_GAP, HR_GAP, Todo("custodians", "no quorum", ""))
+    check_next_day(site, APPS_GAP, HR_GAP, CheckFinding("custodians", "no quorum", ""))
     accept_name(site, APPS_ID)
     with pytest.raises(InputError, match="custodians matches no finding that can be") as refused:
         accept_name(site, "custodians")
@@ -374,7 +376,7 @@ def test_an_acceptance_by_a_sentence_outlasts_an_id_from_data_and_then_a_rewordi
 
 
 def test_relying_on_an_account_failover_is_accepted_until_the_account_changes(site):
-    failover = Todo("backup-failover", "acct is Standard_GRS", "Use RA-GRS.")
+    failover = CheckFinding("backup-failover", "acct is Standard_GRS", "Use RA-GRS.")
     (finding,) = check_next_day(site, failover).todo
     assert "drengine check --accept backup-failover" in finding.advice
     accept_name(site, "backup-failover")
@@ -385,7 +387,9 @@ def test_relying_on_an_account_failover_is_accepted_until_the_account_changes(si
 
 
 def test_a_consumer_that_was_left_out_is_named_every_day_until_it_alone_is_accepted(site):
-    lost = [Todo("unrecovered-key", f"{name} is without its key", "", True) for name in "ab"]
+    lost = [
+        CheckFinding("unrecovered-key", f"{name} is without its key", "", True) for name in "ab"
+    ]
     check_next_day(site, *lost)
     first, second = check_next_day(site, *lost).todo
     accept_name(site, first.id)
@@ -431,7 +435,7 @@ def released_findings():
         (replaced, f"the HSM that took the name old on {in_use}"),
         (unproved, f"the HSM that may have taken the name old on {in_use}"),
         (
-            Todo("own-keys-old", "", "", about=f"{HSM} a/1, b/2"),
+            CheckFinding("own-keys-old", "", "", about=f"{HSM} a/1, b/2"),
             f"old has key versions that {HSM} lacks: a/1, b/2",
         ),
     ]
@@ -442,7 +446,7 @@ def released_findings():
 def test_an_acceptance_and_a_date_outlast_a_rewording_but_no_new_cause(
     site, finding, sentence, is_released
 ):
-    stored = Todo(finding.rule, sentence, "") if is_released else finding
+    stored = CheckFinding(finding.rule, sentence, "") if is_released else finding
     (first,) = check_next_day(site, stored).todo
     accept_name(site, first.id)
     reworded = replace(finding, message="in other words")
@@ -454,7 +458,7 @@ def test_an_acceptance_and_a_date_outlast_a_rewording_but_no_new_cause(
 
 
 def test_a_finding_that_gains_a_key_keeps_the_acceptance_of_its_sentence(site):
-    stored = Todo("replacement-unknown-x", "x may be hostile", "")
+    stored = CheckFinding("replacement-unknown-x", "x may be hostile", "")
     (first,) = check_next_day(site, stored).todo
     accept_name(site, first.id)
     (kept,) = check_next_day(site, replace(stored, about="x")).accepted
@@ -462,7 +466,7 @@ def test_a_finding_that_gains_a_key_keeps_the_acceptance_of_its_sentence(site):
 
 
 def test_earlier_releases_find_no_new_member_in_a_stored_finding(site):
-    check_next_day(site, Todo("if-purged", "blocked", "", about="no quorum"))
+    check_next_day(site, CheckFinding("if-purged", "blocked", "", about="no quorum"))
     with site.open() as kit:
         record = next(kit.records(CHECKS, by_job=True))
         check = json.loads(kit.get_object(record.body["result"]))["check"]
@@ -493,8 +497,13 @@ def recovery_plan(site):
 
 
 def test_check_ready_the_what_if_and_the_plan_give_the_same_remedies_and_acceptances(site, capsys):
-    blocked = Todo("if-purged", "if purged: a rebuild is blocked", "Raise the quota.")
-    found = (APPS_GAP, HR_GAP, blocked, Todo("custodians", "no quorum", "Enroll.", stops=True))
+    blocked = CheckFinding("if-purged", "if purged: a rebuild is blocked", "Raise the quota.")
+    found = (
+        APPS_GAP,
+        HR_GAP,
+        blocked,
+        CheckFinding("custodians", "no quorum", "Enroll.", stops=True),
+    )
     lasting_after(site, FIRST)
     check_next_day(site, *found)
     accept_name(site, HR_ID)
@@ -649,7 +658,7 @@ def test_the_remedy_for_missing_protection_is_recover_and_the_open_tasks(site):
 
 def test_a_consumer_that_a_run_could_not_switch_points_to_its_open_task():
     subjects = {"storage": "the storage account files", "server": "the SQL server files"}
-    todo = tuple(Todo("consumer-key", message, "az update") for message in subjects)
+    todo = tuple(CheckFinding("consumer-key", message, "az update") for message in subjects)
     check = ReadinessCheck(RUN, HSM, False, NOW, todo, subjects=subjects)
     record = ManualTask("switch", "owner of files", "404", without_key="the storage account files")
     task = Task("MT-1", record, (RUN,))
@@ -687,7 +696,9 @@ def test_ready_finds_the_kit_of_a_fresh_checkout_and_is_not_ready_without_it(
 
 def test_a_second_unknown_principal_is_a_new_gap():
     first, second = (
-        Todo("gap", f"principal {digit * 8}-0000-4000-8000-{digit * 12} may use every key", "")
+        CheckFinding(
+            "gap", f"principal {digit * 8}-0000-4000-8000-{digit * 12} may use every key", ""
+        )
         for digit in "12"
     )
     yesterday = ReadinessCheck(RUN, HSM, False, NOW, (), gaps=(first,))
@@ -768,7 +779,7 @@ def test_an_overdue_check_is_queued_once_for_each_lapse(site):
     assert queued == ["drengine.check.overdue"] * 2
 
 
-LATER, NO_LOCK = "r-000000000002", (Todo("protection", "no lock", "plan"),)
+LATER, NO_LOCK = "r-000000000002", (CheckFinding("protection", "no lock", "plan"),)
 FIRST = RunOutcome(RUN, (HSM,), is_recovery=True, unprotected=NO_LOCK, recovery=RUN, began_ms=5)
 
 
@@ -834,7 +845,9 @@ def test_a_new_kit_gets_the_outcomes_acceptances_and_last_check_once(site, tmp_p
 
 
 def test_status_shows_that_the_last_check_found_the_hsm_lost(site):
-    put_check(site, todo=(Todo("check", "the HSM is gone", "drengine recover", stops=True),))
+    put_check(
+        site, todo=(CheckFinding("check", "the HSM is gone", "drengine recover", stops=True),)
+    )
     headline, worst = estate_status(site.home("new"), KitOptions(site.write_config())).last_check
     assert (headline[0], worst) == ("✗", "the HSM is gone. drengine recover")
 

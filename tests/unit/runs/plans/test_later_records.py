@@ -10,7 +10,7 @@ import pytest
 
 from drengine.actions.gate_wording.findings import caution_of
 from drengine.actions.rules.deadline import find_deadline
-from drengine.common.addresses import NamedHsm
+from drengine.common.addresses import NamedKeyStore
 from drengine.common.cautions import Cause
 from drengine.common.times import DAY_MS, HOUR_MS, MINUTE_MS, utc_text
 from drengine.engine.state.notes import FoundLoss
@@ -43,7 +43,7 @@ CREATED = {"tde": 1, "payments": 1, "orders": INTRUSION_MS // 1000 + 60}
 
 
 def take_inventory(folder, names, previous):
-    hsm = NamedHsm(folder.split("-")[1], "managedhsm.azure.net")
+    hsm = NamedKeyStore(folder.split("-")[1], "managedhsm.azure.net")
     inventory = {
         "taken_at": utc_text(folder_time_ms(folder) + MINUTE_MS),
         "hsm": {"name": hsm.name, "uri": hsm.uri},

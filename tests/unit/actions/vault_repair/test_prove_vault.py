@@ -6,7 +6,7 @@ import pytest
 from support.access_readings import with_access
 from support.vault_readings import healthy_vault, with_settings
 
-from drengine.actions.vaults import prove_vault
+from drengine.actions.vault_repair import prove_vault
 from drengine.estate.access.diagnose import diagnose
 
 CLOSED = {"defaultAction": "Deny", "bypass": "None", "ipRules": [{"value": "192.0.2.1"}]}

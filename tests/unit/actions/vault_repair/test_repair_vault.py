@@ -21,7 +21,7 @@ from support.vault_readings import (
 
 from drengine.actions.action import Absent, Busy, Present
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS
-from drengine.actions.vaults import repair_vault
+from drengine.actions.vault_repair import repair_vault
 from drengine.common.errors import AzureError, NotAuthorized, Waiting
 from drengine.driver.azure_failures import new_role_patience
 from drengine.estate.access.reading import Barrier

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from drengine.actions.action import StepContext
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.vault_repair import VaultChange
-from drengine.actions.vaults.plan_vault_repairs import to_change
+from drengine.actions.vault_repair.plan_vault_repairs import to_change
 from drengine.common.azure_ids import group_of, is_same_id
 from drengine.common.gather import each
 from drengine.common.shell import command

@@ -9,7 +9,7 @@ import pytest
 from support.access_readings import NOW, with_resource
 from support.vault_readings import VAULT_KID, healthy_vault, with_unread_key
 
-from drengine.actions.vaults.manager_keys import with_manager_keys
+from drengine.actions.vault_repair.manager_keys import with_manager_keys
 from drengine.common.errors import AzureError
 from drengine.estate.access.chain import Link
 from drengine.estate.access.diagnose import diagnose
@@ -78,5 +78,5 @@ def test_a_missing_key_of_sql_database_may_be_an_aes_key():
 def test_the_read_does_not_show_that_the_vault_responds():
     reading = read([version()], reading=with_unread_key(healthy_vault(), Barrier.NETWORK))
     links = diagnose(reading).chains[0].links
-    assert (links[Link.KEY].state, links[Link.HSM].state) == ("ok", "unread")
+    assert (links[Link.KEY].state, links[Link.KEY_STORE].state) == ("ok", "unread")
     assert reading.is_shut_out

@@ -35,8 +35,8 @@ from drengine.actions.lookup.target import quick_spec
 from drengine.actions.rules.undelete import list_exemption_commands
 from drengine.actions.shapes.vault_repair import VaultChange
 from drengine.actions.sql.key_access import advise_people
-from drengine.actions.vaults.await_vault import wait_for_people
-from drengine.actions.vaults.diagnose_vault import (
+from drengine.actions.vault_repair.await_vault import wait_for_people
+from drengine.actions.vault_repair.diagnose_vault import (
     LATER_STATE,
     NEEDS_VAULT,
     OWN_ACCESS,
@@ -46,7 +46,7 @@ from drengine.actions.vaults.diagnose_vault import (
     recover_command,
     vault_in,
 )
-from drengine.actions.vaults.plan_vault_repairs import (
+from drengine.actions.vault_repair.plan_vault_repairs import (
     add_repairs,
     changes_grants,
     find_approved,
@@ -57,7 +57,7 @@ from drengine.actions.vaults.plan_vault_repairs import (
     list_without_grant,
     to_change,
 )
-from drengine.actions.vaults.vault_operator import (
+from drengine.actions.vault_repair.vault_operator import (
     DATA_ACTIONS,
     MANAGER_ACTIONS,
     advise_on_access,

@@ -20,7 +20,9 @@ from drengine.estate.access.vault_requests import (
 from drengine.estate.access.vault_role import list_grant_causes
 
 
-def advise_on_doubts(reading: AccessReading, diagnosis: Diagnosis, principal: str) -> Iterator[str]:
+def advise_on_unread_links(
+    reading: AccessReading, diagnosis: Diagnosis, principal: str
+) -> Iterator[str]:
     """Yield a line with a command for the unread keys, and for each grant that may be missing."""
     vault = reading.vault
     if vault is None or vault.live is None:

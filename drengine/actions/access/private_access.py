@@ -34,7 +34,7 @@ _READ_SECONDS: Final = 30
 """This machine may have no route to the HSM either."""
 
 
-async def require_admission(ctx: StepContext, hsm: HsmResource) -> None:
+async def require_private_access(ctx: StepContext, hsm: HsmResource) -> None:
     """Stop the run if such an HSM has no endpoint, and an instance's key validation is refused.
 
     Raises:

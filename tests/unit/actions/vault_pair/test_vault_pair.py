@@ -16,7 +16,7 @@ from drengine.actions.gate_wording.describe_fact import describe
 from drengine.actions.gate_wording.fact_wordings import FACT_WORDINGS
 from drengine.actions.lookup.target import instance_key_name
 from drengine.actions.registry import REGISTRY
-from drengine.actions.vaults.vault_keys import GRANT_KEYS
+from drengine.actions.vault_pair.vault_keys import GRANT_KEYS
 from drengine.common.errors import AzureError, GuardError, InputError, NotAuthorized
 from drengine.estate.azure_resources import (
     Database,

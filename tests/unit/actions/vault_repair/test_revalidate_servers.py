@@ -8,7 +8,7 @@ from support.fake_vault import FakeVault
 from support.vault_readings import VAULT_KID, healthy_vault
 
 from drengine.actions.action import Absent, Present
-from drengine.actions.vaults import await_vault
+from drengine.actions.vault_repair import await_vault
 from drengine.common.errors import AzureError, Waiting
 from drengine.estate.consumers.kinds import SQL_SERVER
 from drengine.runbook.types.findings import Severity

@@ -22,14 +22,14 @@ from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.sql.key_access import advise_people
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATION_MS
 from drengine.actions.sql.restore_access import WaitingInProcess
-from drengine.actions.vaults.diagnose_vault import (
+from drengine.actions.vault_repair.diagnose_vault import (
     NEEDS_VAULT,
     list_planned_consumers,
     read_chains,
     recover_command,
     vault_in,
 )
-from drengine.actions.vaults.vault_operator import advise_on_access
+from drengine.actions.vault_repair.vault_operator import advise_on_access
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import AzureError, DrError
 from drengine.common.gather import AT_ONCE
@@ -75,7 +75,7 @@ async def require_no_cause(ctx: StepContext, reading: AccessReading) -> None:
             obstacles += [
                 (cause, line) for line in await _advise_on_unread_keys(ctx, reading, cause)
             ]
-            warning = f"{_NOT_APPROVED}\n" if cause.repair or cause.link is Link.HSM else ""
+            warning = f"{_NOT_APPROVED}\n" if cause.repair or cause.link is Link.KEY_STORE else ""
             obstacles.append((cause, warning + advise_people(cause)))
     if obstacles:
         raise wait_for_people(obstacles)
@@ -98,7 +98,8 @@ async def require_readable_keys(
     vault, obstacles = vault_in(reading).live, []
     hidden = (access for access in doubtful if is_hidden_by_role(reading, access))
     for key in sorted({key_name(access.key_in_use) for access in hidden}):
-        if vault and (grant := await advise_on_access(ctx, reading, vault, key, "list")):
+        grant = await advise_on_access(ctx, reading, vault, key, "list") if vault else None
+        if grant:
             problem = f"this account can't read the key {key}, so it can't tell whether that works"
             cause = AccessCause(CauseKind.KEY_REFUSED, key, problem, grant.advice)
             obstacles.append((cause, str(grant)))
@@ -154,7 +155,8 @@ class RevalidateServers(Action):
             if probed:
                 return probed
         reading = await _read_servers(ctx)
-        if reading and (due := _list_due(diagnose(reading))):
+        due = _list_due(diagnose(reading)) if reading else []
+        if reading and due:
             if ctx.before.get("server") == due[0].consumer.id and _has_settled(ctx):
                 # Its revalidation has failed, and the key may show why.
                 await require_readable_keys(ctx, reading, [due[0].access])

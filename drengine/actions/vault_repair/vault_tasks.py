@@ -11,7 +11,7 @@ from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.key_use.key_users import gap_task
 from drengine.actions.shapes.vault_repair import VaultChange
-from drengine.actions.vaults.diagnose_vault import (
+from drengine.actions.vault_repair.diagnose_vault import (
     LATER_STATE,
     OWN_ACCESS,
     recover_command,
@@ -19,13 +19,13 @@ from drengine.actions.vaults.diagnose_vault import (
     vault_in,
     was_deleted,
 )
-from drengine.actions.vaults.plan_vault_repairs import (
+from drengine.actions.vault_repair.plan_vault_repairs import (
     changes_grants,
     describe_changes,
     list_permissions,
     list_without_grant,
 )
-from drengine.actions.vaults.vault_operator import VAULT_ADMINISTRATOR, list_removal_tasks
+from drengine.actions.vault_repair.vault_operator import VAULT_ADMINISTRATOR, list_removal_tasks
 from drengine.common.shell import and_then, command
 from drengine.common.text import format_names
 from drengine.engine.state.tasks import DATABASE_OWNER, JobKind, ManualTask

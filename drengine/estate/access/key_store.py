@@ -1,4 +1,4 @@
-"""Decide whether the HSM serves keys."""
+"""Decide whether the key store, an HSM or a vault, serves keys."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from drengine.estate.access.reading import AccessReading
 from drengine.estate.access.vault import judge_vault
 
 
-def judge_hsm(reading: AccessReading) -> LinkResult:
+def judge_key_store(reading: AccessReading) -> LinkResult:
     """Return the state of the HSM or the vault, which is the same for every consumer."""
     if reading.vault:
         return judge_vault(reading, reading.vault)
-    name, hsm = reading.hsm_name, reading.hsm
+    name, hsm = reading.key_store_name, reading.hsm
     if reading.why_hsm_unknown:
         return LinkResult.unread(reading.why_hsm_unknown)
-    if not reading.is_hsm_lost:
+    if not reading.is_key_store_lost:
         return LinkResult.ok("it is active")
 
     if reading.deleted_hsm is not None:

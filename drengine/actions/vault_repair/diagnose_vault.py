@@ -21,15 +21,15 @@ from drengine.actions.shapes.vault_repair import (
     VaultRepairs,
 )
 from drengine.actions.sql.compare_settings import tags_of
-from drengine.actions.vaults.plan_vault_repairs import (
+from drengine.actions.vault_repair.plan_vault_repairs import (
     changes_grants,
     list_gaining,
     list_unproved,
     list_without_grant,
     plan_repairs,
 )
-from drengine.actions.vaults.read_vault import read_vault, read_vault_consumers, search_vaults
-from drengine.actions.vaults.vault_operator import list_needed_teams, list_own_access
+from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers, search_vaults
+from drengine.actions.vault_repair.vault_operator import list_needed_teams, list_own_access
 from drengine.common.azure_ids import is_among
 from drengine.common.canonical_json import as_record
 from drengine.common.errors import AzureError
@@ -134,7 +134,7 @@ def _find_failed_read(reading: AccessReading, *, is_known: bool) -> str:
     """Return an outage that may hide a cause, so that a step must not take it for a repair."""
     why = vault_in(reading).why_unknown if is_known else ""
     if why:
-        return f"the state of the vault {reading.hsm_name} is unknown: {why}"
+        return f"the state of the vault {reading.key_store_name} is unknown: {why}"
     reads = [row.unread for row in reading.consumers if row.resource.type == MANAGED_INSTANCE]
     # A private vault may never respond to this machine, which can still repair its permissions.
     reads += [key.unread for key in reading.keys if not reading.is_shut_out]
@@ -192,7 +192,8 @@ async def _summarize(ctx: StepContext, whole: AccessReading) -> dict[str, Any]:
     if unproved := list_unproved(diagnosis):
         state["unproved"] = sorted({user.name for cause in unproved for user in cause.consumers})
     repairs = plan_repairs(reading, diagnosis)
-    if changes_grants(repairs["changes"]) and (others := list_without_grant(reading)):
+    others = list_without_grant(reading)
+    if others and changes_grants(repairs["changes"]):
         state["without_grant"] = sorted(access.resource.name for access in others)
     return {"repairs": repairs, "state": state, CHANGE_DATES: list_change_dates(reading, causes)}
 

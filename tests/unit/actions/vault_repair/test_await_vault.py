@@ -7,7 +7,7 @@ import pytest
 from support.access_readings import with_access
 from support.vault_readings import healthy_vault, with_unread_key
 
-from drengine.actions.vaults.await_vault import require_no_cause
+from drengine.actions.vault_repair.await_vault import require_no_cause
 from drengine.common.errors import Waiting
 from drengine.estate.access.reading import Barrier
 

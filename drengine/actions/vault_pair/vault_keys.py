@@ -15,7 +15,7 @@ from drengine.actions.action import (
 )
 from drengine.actions.lookup.target import RUN_TAG, quick_spec
 from drengine.actions.shapes.vaults import PlannedVault
-from drengine.actions.vaults.vault_pair import (
+from drengine.actions.vault_pair.find_pair import (
     ABSENT,
     DELETED,
     EQUAL,

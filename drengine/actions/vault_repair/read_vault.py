@@ -20,10 +20,10 @@ from drengine.actions.access.read_access import describe_instance, read_consumer
 from drengine.actions.access.read_hsm import read_keys
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
-from drengine.actions.vaults.manager_keys import with_manager_keys
-from drengine.actions.vaults.vault_endpoints import read_endpoint_faults
+from drengine.actions.vault_repair.manager_keys import with_manager_keys
+from drengine.actions.vault_repair.vault_endpoints import read_endpoint_faults
 from drengine.azure.ports import Cloud
-from drengine.common.addresses import NamedHsm, is_on_host
+from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import group_of
 from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
@@ -90,7 +90,7 @@ async def read_vault_consumers(
     """Read the running consumers with their inaccessible databases, whichever store they use."""
     # HSMs and vaults share this domain. A database may need a vault that its instance has left.
     label, _, domain = where.vault_suffix.partition(".")[2].partition(".")
-    read = partial(read_consumer, cloud, NamedHsm(label, domain), is_current=is_current)
+    read = partial(read_consumer, cloud, NamedKeyStore(label, domain), is_current=is_current)
     running = [access for access in await each(read, consumers, at_once=_AT_ONCE) if access]
     return await with_identities(cloud, running)
 
@@ -107,7 +107,7 @@ async def read_vault(
     was_deleted: bool = False,
 ) -> AccessReading:
     """Read one vault, and the keys of those `consumers` that need it."""
-    store = NamedHsm(name.lower(), where.vault_suffix)
+    store = NamedKeyStore(name.lower(), where.vault_suffix)
     own = tuple(filter(None, (_as_consumer_of(store, access) for access in consumers)))
     vault = replace(await cloud.vaults.trace(name, resource_id), was_deleted=was_deleted)
     reading = AccessReading(store.name, store.host, now_ms, consumers=own, vault=vault)
@@ -161,7 +161,7 @@ def _without_resource(
     ), vault
 
 
-def _as_consumer_of(store: NamedHsm, access: ConsumerAccess) -> ConsumerAccess | None:
+def _as_consumer_of(store: NamedKeyStore, access: ConsumerAccess) -> ConsumerAccess | None:
     """Return a consumer with only what it needs of one vault; None if that is no key."""
     consumer = access.resource
     own = [row for row in access.inaccessible if store.holds(row.reason_key or consumer.key_uri)]
@@ -175,7 +175,7 @@ def _as_consumer_of(store: NamedHsm, access: ConsumerAccess) -> ConsumerAccess |
 
 
 async def _read_keys(
-    cloud: Cloud, store: NamedHsm, uris: Sequence[str], now_ms: int
+    cloud: Cloud, store: NamedKeyStore, uris: Sequence[str], now_ms: int
 ) -> tuple[KeyRead, ...]:
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
@@ -199,7 +199,7 @@ async def _with_roles(cloud: Cloud, vault: VaultRead) -> VaultRead:
 
 
 async def _find_copies(
-    cloud: Cloud, store: NamedHsm, consumers: Sequence[ConsumerAccess], purged: Sequence[str]
+    cloud: Cloud, store: NamedKeyStore, consumers: Sequence[ConsumerAccess], purged: Sequence[str]
 ) -> tuple[KeyCopy, ...]:
     """Return the versions in other vaults that SQL has linked under the ids of purged ones."""
     rows: list[InstanceKey] = []

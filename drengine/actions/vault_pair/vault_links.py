@@ -25,18 +25,18 @@ from drengine.actions.lookup.step_instance import az_instance, member_of
 from drengine.actions.lookup.target import host_of, instance_key_name, key_parts, kid_on
 from drengine.actions.shapes.vaults import VaultGroupMember
 from drengine.actions.sql.protectors import GROUP_INPUT, ROLE_INPUT, link_spec, protector_spec
-from drengine.actions.vaults.vault_keys import (
-    WEAKER_KEY_ADVICE,
-    PairAction,
-    why_weaker_than_approved,
-)
-from drengine.actions.vaults.vault_pair import (
+from drengine.actions.vault_pair.find_pair import (
     FIRST,
     SECOND,
     keys_to_copy,
     protector_key,
     read_vault_pair,
     vault_in,
+)
+from drengine.actions.vault_pair.vault_keys import (
+    WEAKER_KEY_ADVICE,
+    PairAction,
+    why_weaker_than_approved,
 )
 from drengine.common.azure_ids import comparable_uri, is_same_uri
 from drengine.common.canonical_json import JsonObject

@@ -5,7 +5,7 @@ from __future__ import annotations
 from support.vault_readings import VAULT, deleted_vault
 
 from drengine.actions.access.due_repairs import list_change_dates
-from drengine.actions.vaults.plan_vault_repairs import add_repairs, plan_repairs
+from drengine.actions.vault_repair.plan_vault_repairs import add_repairs, plan_repairs
 from drengine.common.times import instant_ms
 from drengine.estate.access.diagnose import diagnose
 

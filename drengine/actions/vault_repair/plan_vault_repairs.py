@@ -139,13 +139,15 @@ def describe_changes(changes: Sequence[VaultChange], reading: AccessReading) -> 
     phrases = ["the vault"] if any("undelete" in change for change in changes) else []
     keys = {change.get("recover") or key_name(change.get("change", "")) for change in changes}
     phrases += [f"the key {key}" for key in sorted(keys - {""})]
-    for principals, one, several in (
+    for principals, singular, plural in (
         (policies, "access policy", "access policies"),
         (roles, "role", "roles"),
     ):
         names = [row.resource.name for row in reading.consumers if row.principal in principals]
         if names:
-            phrases.append(f"the {several if names[1:] else one} of {format_names(sorted(names))}")
+            phrases.append(
+                f"the {plural if names[1:] else singular} of {format_names(sorted(names))}"
+            )
     return phrases
 
 

@@ -12,15 +12,15 @@ from drengine.actions.key_use.server_statuses import read_server_statuses
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.sql.lost_settings import find_server_losses
 from drengine.actions.task_outputs import task_outputs
-from drengine.actions.vaults.await_vault import require_no_cause, require_readable_keys
-from drengine.actions.vaults.diagnose_vault import (
+from drengine.actions.vault_repair.await_vault import require_no_cause, require_readable_keys
+from drengine.actions.vault_repair.diagnose_vault import (
     NEEDS_VAULT,
     list_found_consumers,
     read_chains,
     recover_command,
 )
-from drengine.actions.vaults.plan_vault_repairs import describe_changes
-from drengine.actions.vaults.vault_tasks import list_sent, list_tasks
+from drengine.actions.vault_repair.plan_vault_repairs import describe_changes
+from drengine.actions.vault_repair.vault_tasks import list_sent, list_tasks
 from drengine.common.canonical_json import JsonObject
 from drengine.common.gather import each
 from drengine.estate.access.chain import AccessChain, Link, LinkState
@@ -55,7 +55,7 @@ class ProveVaultConsumers(ReadAction):
         await require_no_cause(ctx, reading)
         chains = (chain for chain in diagnose(reading).chains if chain.access.key_use)
         doubtful = [
-            chain.access for chain in chains if Link.KEY in _list_doubts(ctx, reading, chain)
+            chain.access for chain in chains if Link.KEY in _list_unread_links(ctx, reading, chain)
         ]
         await require_readable_keys(ctx, reading, doubtful)
         return {}
@@ -115,7 +115,7 @@ class ProveVaultConsumers(ReadAction):
         return f"{recover_command(ctx)} --new --out plan.json"
 
 
-def _list_doubts(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> list[Link]:
+def _list_unread_links(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> list[Link]:
     """Return the links that aren't known to work, unless something else shows that they do."""
     access, store = chain.access, reading.store
     was_down = chain.consumer.id in stored_outputs(ctx, DIAGNOSES_VAULT).get("down", ())
@@ -138,12 +138,12 @@ def _list_doubts(ctx: StepContext, reading: AccessReading, chain: AccessChain) -
 def _is_open(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> bool:
     """Whether a consumer isn't known to have its key. An instance's databases don't count."""
     is_still_down = chain.access.is_down and chain.consumer.type != MANAGED_INSTANCE
-    return is_still_down or bool(_list_doubts(ctx, reading, chain))
+    return is_still_down or bool(_list_unread_links(ctx, reading, chain))
 
 
 def _describe_doubt(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> dict[str, Any]:
     """Return the evidence for a consumer that isn't known to have its key."""
-    consumer, doubts = chain.consumer, _list_doubts(ctx, reading, chain)
+    consumer, unread_links = chain.consumer, _list_unread_links(ctx, reading, chain)
     why = "every link to its key works, but Azure still reports it as inaccessible"
     return {
         "id": consumer.id,
@@ -152,8 +152,8 @@ def _describe_doubt(ctx: StepContext, reading: AccessReading, chain: AccessChain
         "type": consumer.type,
         "to_switch": chain.is_broken and consumer.type == MANAGED_INSTANCE,
         "has_key": str(HasKey.NO if chain.is_broken else HasKey.UNKNOWN),
-        "not_online": not doubts,
-        "why": chain.links[doubts[0]].evidence if doubts else why,
+        "not_online": not unread_links,
+        "why": chain.links[unread_links[0]].evidence if unread_links else why,
     }
 
 
