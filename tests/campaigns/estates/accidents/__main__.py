@@ -124,7 +124,7 @@ def _list_minutes(played: PlayedAccident) -> list[tuple[str, float]]:
 def _summarize_minutes(results: Mapping[Accident, PlayedAccident]) -> Iterator[str]:
     measured = defaultdict(list)
     for accident, played in results.items():
-        if played.alarm_minutes is not None and not accident.story.is_rough:
+        if played.alarm_minutes is not None and not (accident.story.is_rough or accident.vaults):
             for event, minutes in _list_minutes(played):
                 measured[_name_case(accident), event].append(minutes)
     if measured:

@@ -73,6 +73,7 @@ class Accident:
         services: which of `POSTGRES` and `KEYED_DATABASE` the estate has.
         is_untidy: a Logic App names a key, and a deployer has access to the vaults.
         hits_all: `access-revoked` hits every consumer of a vault, as a redeployed template does.
+        has_alarm: a job runs the scan's alarm for the vaults.
     """
 
     story: Story
@@ -89,6 +90,7 @@ class Accident:
     services: tuple[str, ...] = ()
     is_untidy: bool = False
     hits_all: bool = False
+    has_alarm: bool = False
 
     @property
     def are_roles_late(self) -> bool:
@@ -109,6 +111,7 @@ class Accident:
             **dict.fromkeys(self.services, True),
             "untidy": self.is_untidy,
             "all lose access": self.hits_all,
+            "the scan's alarm": self.has_alarm,
         }
         details = [*sorted(self.story.ingredients), *filter(circumstances.get, circumstances)]
         return f"{' + '.join(self.disasters)} ({', '.join(details)})"

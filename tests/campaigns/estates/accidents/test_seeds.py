@@ -66,5 +66,7 @@ def test_the_new_identity_of_a_server_gets_its_role_after_a_second_approval(play
 
 
 def test_a_disk_whose_key_is_unread_after_a_vaults_undelete_gets_it_back_by_the_screens(played):
-    ended = played("key-expired vault-deleted", "disks no-kit", vaults=1, uses_roles=True)
-    assert ended.runbooks == ["keyvault-repair"]
+    ended = played(
+        "key-expired vault-deleted", "disks no-kit", vaults=1, uses_roles=True, has_alarm=True
+    )
+    assert (ended.runbooks, ended.alarm_minutes <= 3) == (["keyvault-repair"], True)

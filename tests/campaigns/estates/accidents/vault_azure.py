@@ -125,6 +125,10 @@ class VaultAzure(AccidentAzure):
         broken = self.read_broken_links()
         return sorted({vault_of(user) for user in self.list_vault_users() if user.name in broken})
 
+    def has_inaccessible_database(self) -> bool:
+        with self._changing() as tx:
+            return any(row["status"] == "Inaccessible" for _, row in tx.find(sql.DATABASES))
+
     def read_grants(self) -> dict[str, set[Grant]]:
         """Return each principal's roles and policies, by its name if it has one."""
         self._names |= {user.principal: user.name for user in self.truth().users}

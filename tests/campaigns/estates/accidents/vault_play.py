@@ -11,8 +11,10 @@ from pathlib import Path
 from campaigns.estates.accidents import judge, vault_judge
 from campaigns.estates.accidents.play import AccidentStage, PlayedAccident
 from campaigns.estates.accidents.story import POSTGRES, Accident
+from campaigns.estates.accidents.vault_alarm import VaultAlarm
 from campaigns.estates.accidents.vault_azure import VaultAzure, vault_of
 from campaigns.estates.accidents.vault_on_call import VaultOperator
+from campaigns.estates.accidents.vault_story import VAULT_LINKS
 from campaigns.estates.incidents import judge as incident_judge
 from campaigns.estates.incidents.estate import PRIMARY, SECONDARY
 from campaigns.estates.incidents.people import OWNER
@@ -30,13 +32,24 @@ def play_in_vaults(accident: Accident, folder: Path, machines: Machines) -> Play
 
 
 class _VaultStage(AccidentStage):
-    """No probe watches vaults, so the applications' users notice the accident."""
+    """No probe watches vaults, so the scan's alarm or the applications' users notice it."""
 
     _azure_class, _operator_class = VaultAzure, VaultOperator
     _azure: VaultAzure
     _has_probe = False
     _struck_vaults: Sequence[str] = ()
     _was_postgres_down = False
+
+    def __init__(self, accident: Accident, folder: Path, machines: Machines, stack: ExitStack):
+        super().__init__(accident, folder, machines, stack)
+        self._alarm = None
+        if accident.has_alarm:
+            self._alarm = VaultAlarm(self._azure, self._room, self._people, stack)
+
+    def _prepare(self) -> None:
+        super()._prepare()
+        if self._alarm:
+            self._played.faults += self._alarm.expect_silence()
 
     def _judge_turn(self) -> None:
         super()._judge_turn()
@@ -47,6 +60,11 @@ class _VaultStage(AccidentStage):
         self._grants = self._azure.read_grants()
         self._affected = set(self._azure.read_broken_links())
         self._struck_vaults = self._azure.list_broken_vaults()
+        if self._alarm:
+            links = {VAULT_LINKS[kind] for kind in self._accident.disasters}
+            is_seen_at_once = not links.isdisjoint({"key", "hsm"})
+            self._played.faults += self._alarm.expect_alarm(is_seen_at_once=is_seen_at_once)
+            self._watch.alarm_minutes = self._alarm.minutes
         super()._notice()
 
     def _judge_diagnosis(self) -> Iterator[str]:
@@ -105,6 +123,8 @@ class _VaultStage(AccidentStage):
     def _wrap_up(self) -> None:
         """Close the tasks. The kit's HSM has had no incident."""
         self._operator.close_tasks()
+        if self._alarm:
+            self._played.faults += self._alarm.expect_all_clear()
         if self._has_kit:
             self._played.faults += self._watch.expect_silence()
 

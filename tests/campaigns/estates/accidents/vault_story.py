@@ -73,6 +73,7 @@ def vault_accident_of(seed: int) -> Accident:
         services=draw_services(seed),
         is_untidy=True,
         hits_all="access-revoked" in disasters and draw("all", 0.5),
+        has_alarm=draw("alarm", 0.5),
     )
 
 
