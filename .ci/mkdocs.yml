@@ -1,5 +1,5 @@
 site_name: drengine
-site_description: Disaster recovery for Azure Managed HSM
+site_description: Disaster recovery for Azure Managed HSM and Key Vault
 docs_dir: ../build/site-source
 site_dir: ../build/site
 use_directory_urls: false

@@ -9,7 +9,7 @@ import ast
 import inspect
 import re
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict
 from functools import cache
@@ -56,6 +56,9 @@ _CHILD_SITUATIONS: Final = {
     "sqlmi-reseed-group": "after a recovery, a failover group's secondary stays inaccessible",
 }
 """The situations of the runbooks that the follow-up run starts, whose files state none."""
+_COMMON_FROM: Final = 20
+"""An option that so many commands have is described only once."""
+_OPTION_HEAD: Final = ("Option", "Description")
 
 
 def _text(text: str) -> str:
@@ -186,10 +189,14 @@ def error_codes() -> Iterator[str]:
 
 
 def commands() -> Iterator[str]:
-    """Yield a section for each command, with its usage, description and options."""
+    """Yield the options that many commands share, and a section for each command."""
     root = click.Context(cli, info_name="drengine", terminal_width=100, **cli.context_settings)
     root.meta[SHOWS_ALL] = True
-    for context in _contexts_below(root):
+    contexts = list(_contexts_below(root))
+    counts = Counter(row for context in contexts for row in _option_rows(context))
+    common = sorted(row for row, count in counts.items() if count >= _COMMON_FROM)
+    yield from ("## Common options", "", *_table(_OPTION_HEAD, common), "")
+    for context in contexts:
         command = context.command
         level = "##" if context.parent is root else "###"
         usage = " ".join([context.command_path, *command.collect_usage_pieces(context)])
@@ -199,11 +206,18 @@ def commands() -> Iterator[str]:
                 yield from ("```text", paragraph.removeprefix("\b\n"), "```", "")
             else:
                 yield from (_text(paragraph), "")
-        options = [param for param in command.params if isinstance(param, click.Option)]
-        records = filter(None, (option.get_help_record(context) for option in options))
-        rows = [(f"`{flags.replace('|', ', ')}`", _text(text)) for flags, text in records]
-        if rows:
-            yield from (*_table(("Option", "Description"), rows), "")
+        rows = _option_rows(context)
+        if own := [row for row in rows if row not in common]:
+            yield from (*_table(_OPTION_HEAD, own), "")
+        if shared := [re.findall(r"--[\w-]+", row[0])[0] for row in rows if row in common]:
+            flags = ", ".join(f"`{flag}`" for flag in shared)
+            yield from (f"[Common options](#common-options): {flags}.", "")
+
+
+def _option_rows(context: click.Context) -> list[tuple[str, str]]:
+    options = [param for param in context.command.params if isinstance(param, click.Option)]
+    records = filter(None, (option.get_help_record(context) for option in options))
+    return [(f"`{flags.replace('|', ', ')}`", _text(text)) for flags, text in records]
 
 
 def _contexts_below(context: click.Context) -> Iterator[click.Context]:

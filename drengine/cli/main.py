@@ -60,7 +60,9 @@ RECOVER, PREPARE, DECIDE, PROVE, LEARN, LAB = (
 )
 
 COMMANDS: Final[dict[str, Lazy]] = {
-    "recover": Lazy("recover.command:recover_command", "Recover from the loss of an HSM.", RECOVER),
+    "recover": Lazy(
+        "recover.command:recover_command", "Recover an HSM, a vault or a lost primary.", RECOVER
+    ),
     "plan": Lazy("runs.run:plan_command", "Read the state in Azure and write a plan.", RECOVER),
     "run": Lazy("runs.run:run_command", "Run a plan.", RECOVER),
     "resume": Lazy("runs.run:resume_command", "Resume a run that has stopped.", RECOVER),
@@ -360,7 +362,7 @@ def _print_all_commands(ctx: click.Context, _: click.Parameter, is_given: bool) 
     help="List all commands and exit.",
 )
 def cli() -> None:
-    """Protect an Azure Managed HSM, and recover it and its databases, with evidence.
+    """Recover Azure Managed HSMs, Key Vault vaults and their databases, with evidence.
 
     Try it without Azure: 'drengine drill'. Protect a real HSM: 'drengine init'. After a loss:
     'drengine recover'. Each command prints the next one. 'drengine explain' lists the pages of the

@@ -37,7 +37,8 @@ EXIT_CODES: Final[Mapping[str, str]] = {
     " outage is left. From 'check' and 'scan': there are findings, or keys are unusable.",
     "11": "The run was rolled back. The report lists what was kept.",
     "12": "An outcome is unknown: a request may have taken effect, and nothing more was sent."
-    " Check it in Azure, then 'drengine resolve'. From 'check --probe': a read has failed.",
+    " Check it in Azure, then 'drengine resolve'. From 'check --probe': a read has failed."
+    " From 'scan --fail-on outage': no consumer was found, or something is no longer readable.",
     "13": "You are not signed in, or a permission is missing. Use 'az login'; 'drengine explain"
     " permissions' lists the roles.",
     "14": "The journal is damaged or its store failed. Nothing is repaired automatically; the"

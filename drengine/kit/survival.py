@@ -13,8 +13,10 @@ from urllib.parse import urlsplit
 from drengine.actions.lookup.storage import try_read
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import is_on_host
+from drengine.common.errors import AzureError
 from drengine.estate.azure_resources import HsmResource, StorageAccount
 from drengine.estate.backup_folders import account_of, secondary_url
+from drengine.estate.request_failures import FailedRead
 from drengine.estate.storage_survival import (
     REMEDY,
     LifecycleRule,
@@ -62,14 +64,14 @@ async def why_lost_with_hsm(
         text = "the kit's container is the backup container, so one deletion would destroy both"
         return [warn(RULE, text, _ELSEWHERE)]
     name = account_of(kit_address)
-    account, _ = await try_read(cloud.subscription.storage_account(name))
+    account, advice = None, "Get the Reader role on it."
+    try:
+        account = await cloud.subscription.storage_account(name)
+    except AzureError as error:
+        advice = FailedRead.of(error).advise(if_role=advice, otherwise=error.message)
     if account is None:
         text = f"the kit's storage account {name} can't be read, so its region, encryption key"
-        return [
-            _info_finding(
-                f"{text} and lifecycle rules were not checked", "Get the Reader role on it."
-            )
-        ]
+        return [_info_finding(f"{text} and lifecycle rules were not checked", advice)]
     findings = list(_account_findings(name, account, hsm))
     if for_setup and not findings and survival_of(account, hsm.location) is Survival.READ_ONLY:
         text = "If the HSM's region is lost, the kit is read-only"

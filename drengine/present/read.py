@@ -11,11 +11,11 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, TypeVar
 
+from drengine.actions.access.manager_keys import list_versions, with_manager_keys
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations
 from drengine.actions.access.read_hsm import read_keys, read_roles
+from drengine.actions.access.read_vault import read_vault, read_vault_consumers
 from drengine.actions.key_use.key_users import find_users, is_outage
-from drengine.actions.vault_repair.manager_keys import list_versions, with_manager_keys
-from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import group_of, part_of_id, region_key, subscription_of

@@ -6,8 +6,8 @@ compared they run in turn, so that a busy machine slows both.
 
 - start: start-up against an interpreter that imports click; what `--version` must not load.
 - drill: one whole drill, lab included, with the highest memory of its processes.
-- ceremony, journal, database, lab, evidence, checks, comparison, probe, pages (`serve_bench`), side:
-  see the modules of those names.
+- ceremony, journal, database, lab, evidence, checks, comparison, probe, scan, side, pages
+  (`serve_bench`): see the modules of those names.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ import journal_bench
 import lab_bench
 import probe_bench
 import psutil
+import scan_bench
 import serve_bench
 import side_by_side
 from reporting import Figure, show
@@ -155,6 +156,7 @@ SECTIONS: Final[Mapping[str, tuple[str, Callable[[], list[Figure]]]]] = {
     "checks": ("Daily checks: after 1,000, beside after ten", checks_bench.measure),
     "comparison": ("Comparing two inventories, beside taking one", comparison_bench.measure),
     "probe": ("The probe: minutes until an alarm, and its cost", probe_bench.measure),
+    "scan": ("A scan of ten instances, beside the same reads by az", scan_bench.measure),
     "pages": ("Pages", serve_bench.measure),
     "side": ("Side by side: the official procedure by az and by drengine", side_by_side.measure),
     "side-drengine": ("A rebuild by drengine, beside its limit", side_by_side.measure_drengine),

@@ -258,7 +258,7 @@ async def _compare_consumer(
     )
     is_server = consumer.type == SQL_SERVER
 
-    if state.has_key or state.cause in (Cause.USES_NO_KEY, Cause.REVOKED):
+    if state.has_key or state.cause in (Cause.USES_NO_KEY, Cause.MENTION, Cause.REVOKED):
         return replace(manual_task, next=Next.NOTHING, why="", advice="")
     if state.may_lack_key and LeftOut.of_plan(ctx.requested).has(consumer.id):
         return manual_task

@@ -63,6 +63,7 @@ from drengine.estate.consumers.kinds import (
     MANAGED_INSTANCE,
     SQL_SERVER,
     SWITCHED,
+    is_mention,
     lacks_hsm_in_region,
     only_names_hsm,
 )
@@ -95,6 +96,13 @@ class _KeyAccess:
     unread: str
     errors: Sequence[AzureError]
     assignments: Sequence[RoleAssignment] = ()
+
+
+def _has_lost_role(consumer: Consumer, access: _KeyAccess) -> bool:
+    """Whether an identity of a consumer had a role before the loss, and may have none now."""
+    had_role = access.roles_before.find_users(consumer) if access.roles_before else set()
+    has_role = access.roles.find_users(consumer) if access.roles else set()
+    return not (had_role - has_role).isdisjoint(map(str.lower, consumer.principals))
 
 
 class KeyStateReader:
@@ -352,6 +360,7 @@ class KeyStateReader:
             )
         reading = replace(
             reading,
+            is_mention=is_mention(consumer) and not _has_lost_role(consumer, access),
             has_role=has_role,
             has_no_own_role=why_unknown == NO_OWN_ROLE,
             unproved=access.unread or why_unknown,

@@ -467,7 +467,9 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualT
     for consumer, state in result.consumers:
         is_on_target = ctx.target.holds(state.key_uri or consumer.key_uri)
         is_stopped_on_lost = state.cause is Cause.STOPPED and not is_on_target
-        if not state.may_lack_key and not is_stopped_on_lost:
+        # Only an inventory shows that a mention has lost no role.
+        is_unsettled = state.cause is Cause.MENTION and not recorded
+        if not (state.may_lack_key or is_stopped_on_lost or is_unsettled):
             continue
         if consumer.id.lower() in planned:
             continue  # the switch reports the consumers that it has tried
@@ -481,7 +483,7 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualT
             f"owner of the {kind_of(consumer.type).singular} {consumer.name}",
             f"{state.reason}; {remedy.advice}",
             remedy.command,
-            kinds=(CONSUMERS,),
+            kinds=() if is_unsettled else (CONSUMERS,),  # no follow-up run can settle that
             resource=consumer.id,
         )
         yield left_out.ask_first(task, consumer.id)

@@ -34,7 +34,6 @@ from drengine.actions.hsm.grants import grant_command
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.lookup.target import instance_key_name, is_elsewhere, key_parts, kid_on
 from drengine.actions.lookup.target_keys import TargetKeys, read_target_keys
-from drengine.actions.sql.key_access import advise_people
 from drengine.actions.sql.protectors import REVALIDATION_MS, warn_of_stopped_rotation
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.addresses import NamedKeyStore
@@ -47,7 +46,7 @@ from drengine.common.text import format_count, format_names
 from drengine.common.traits import Trait
 from drengine.engine.state.operations import Operation, OperationStatus
 from drengine.engine.state.tasks import ManualTask
-from drengine.estate.access.chain import Link
+from drengine.estate.access.chain import Link, advise_people
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reasons import link_of_code
 from drengine.estate.azure_error_codes import NEW_ROLE_MS, revalidation_retry_ms

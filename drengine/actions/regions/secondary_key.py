@@ -6,13 +6,13 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from drengine.actions.access.read_access import describe_instance, read_access
+from drengine.actions.access.read_vault import read_vault, read_vault_consumers
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.ask_written_off import find_responding
 from drengine.actions.key_use.instances import as_instance
 from drengine.actions.shapes.groups import PlannedGroup
 from drengine.actions.sql.fail_over import FAIL_OVER, FailOver
 from drengine.actions.sql.validate_keys import validate_protectors
-from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.canonical_json import JsonObject

@@ -251,7 +251,7 @@ def _limit_to_named(
     if unread := [str(member["unread"]) for member in chosen.values() if "unread" in member]:
         raise InputError(
             f"an instance in only_instances can't be read: {unread[0]}; nothing was sent",
-            hint="You need the roles Reader and SQL Managed Instance Contributor on it.",
+            hint="If a role is missing, get Reader and SQL Managed Instance Contributor on it.",
         )
     return chosen
 

@@ -42,7 +42,7 @@ from drengine.common.errors import AzureError
 from drengine.common.gather import each, gather
 from drengine.common.text import format_count
 from drengine.engine.state.records import with_excerpts
-from drengine.estate.access.chain import AccessCause, Diagnosis, GrantRole, Repairer
+from drengine.estate.access.chain import AccessCause, Diagnosis, GrantRole, Repairer, advise_people
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.key_store import judge_key_store
 from drengine.estate.access.left_out import LeftOut
@@ -232,12 +232,6 @@ def find_excess_grants(
             if counts[grant.scope.lower()] > MOST_ROLES_OF_A_KEY:
                 line = grant_command(reading.key_store_name, grant.principal, ALL_KEYS)
                 yield replace(cause, remedy=_FULL_KEY_REMEDY, command=line)
-
-
-def advise_people(cause: AccessCause) -> str:
-    """Return who removes a cause, how, and with which command."""
-    remedy = ": ".join(filter(None, (cause.team, cause.remedy, cause.command)))
-    return "\n".join([remedy, *(f"{text}: {line}" for text, line in cause.list_alternatives())])
 
 
 def _warning(text: str, advice: str, *, by_run: bool = False, **facts: str) -> JsonObject:

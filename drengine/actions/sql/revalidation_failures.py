@@ -6,7 +6,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.actions.access.found_causes import diagnose_configuration
-from drengine.actions.access.read_access import read_access
+from drengine.actions.access.read_access import read_access, with_validations
+from drengine.actions.access.read_vault import read_vault, read_vault_consumers
 from drengine.actions.action import StepContext
 from drengine.actions.hsm.grants import grant_command, had_group_role, lacking_roles
 from drengine.actions.key_use.instances import short_name
@@ -20,6 +21,8 @@ from drengine.actions.sql.protectors import advise_after_switch
 from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError
 from drengine.common.traits import Trait
+from drengine.estate.access.chain import Diagnosis, advise_people
+from drengine.estate.access.diagnose import diagnose
 from drengine.estate.azure_error_codes import NO_CONDITION_CODES, is_unknown_refusal
 from drengine.estate.consumers.key_state import NOT_THERE
 
@@ -28,6 +31,9 @@ RESEED_MANUALLY: Final = (
     " drengine explain sqlmi-reseed-group"
 )
 """No run reseeds a group after the repair of a vault."""
+NOT_APPROVED: Final = (
+    "No approval covers this, so ask the security officer first whether it is intended."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +69,35 @@ async def explain_failure(ctx: StepContext, instance: str, code: str) -> Explana
     if fail_back:
         explanation = diagnosed or Explanation()
         return replace(explanation, commands=(*explanation.commands, fail_back))
-    if "target_vault" in ctx.inputs and code in NO_CONDITION_CODES:
-        return diagnosed or Explanation(advice=_advise_if_declined(ctx, instance))
+    if "target_vault" in ctx.inputs:
+        possible = await _find_possible_causes(ctx, instance)
+        declined = _advise_if_declined(ctx, instance) if code in NO_CONDITION_CODES else ""
+        return replace(possible, advice="\n".join(filter(None, (possible.advice, declined))))
     return diagnosed or Explanation(advice=await _advise_if_switched(ctx, instance, code))
+
+
+def explain_possible_causes(diagnosis: Diagnosis) -> Explanation:
+    """Return the remedies of the causes that a failed revalidation has made likely.
+
+    They are shown at once, and the step keeps trying while people apply them.
+    """
+    lines = [
+        f"Possible cause: {cause.text}. {NOT_APPROVED if cause.repair else ''}".rstrip()
+        + f"\n{advise_people(cause)}"
+        for cause in diagnosis.possible_causes
+    ]
+    return Explanation(advice="\n".join(lines), traits=(Trait.PLANNED_WAIT,) if lines else ())
+
+
+async def _find_possible_causes(ctx: StepContext, instance: str) -> Explanation:
+    """Return what may keep an instance from its key in a vault. Nothing is known to."""
+    cloud, name = ctx.cloud, ctx.target_vault.name
+    try:
+        users = await read_vault_consumers(cloud, ctx.where, [instance_as_consumer(instance, "")])
+        reading = await read_vault(cloud, ctx.where, name, consumers=users, now_ms=ctx.now_ms)
+        return explain_possible_causes(diagnose(await with_validations(cloud, reading)))
+    except AzureError:
+        return Explanation()  # the revalidation's own error is still shown
 
 
 def _advise_if_declined(ctx: StepContext, instance: str) -> str:

@@ -19,9 +19,9 @@ from drengine.actions.action import (
 )
 from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
-from drengine.actions.sql.key_access import advise_people
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATION_MS
 from drengine.actions.sql.restore_access import WaitingInProcess
+from drengine.actions.sql.revalidation_failures import NOT_APPROVED, explain_possible_causes
 from drengine.actions.vault_repair.diagnose_vault import (
     NEEDS_VAULT,
     list_planned_consumers,
@@ -36,7 +36,14 @@ from drengine.common.gather import AT_ONCE
 from drengine.common.shell import command
 from drengine.common.traits import Trait
 from drengine.engine.state.operations import Operation, OperationStatus
-from drengine.estate.access.chain import AccessCause, AccessChain, CauseKind, Diagnosis, Link
+from drengine.estate.access.chain import (
+    AccessCause,
+    AccessChain,
+    CauseKind,
+    Diagnosis,
+    Link,
+    advise_people,
+)
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, Barrier, ConsumerAccess, key_name
 from drengine.estate.api_versions import SQL
@@ -48,9 +55,6 @@ from drengine.runbook.types.findings import block, ok
 
 _RULE: Final = "vault-repair"
 _KEY_FIRST: Final = "First let the run check the key, because Azure tests it with a new identity."
-_NOT_APPROVED: Final = (
-    "No approval covers this, so ask the security officer first whether it is intended."
-)
 
 
 def wait_for_people(obstacles: Sequence[tuple[AccessCause, str]]) -> DrError:
@@ -75,7 +79,7 @@ async def require_no_cause(ctx: StepContext, reading: AccessReading) -> None:
             obstacles += [
                 (cause, line) for line in await _advise_on_unread_keys(ctx, reading, cause)
             ]
-            warning = f"{_NOT_APPROVED}\n" if cause.repair or cause.link is Link.KEY_STORE else ""
+            warning = f"{NOT_APPROVED}\n" if cause.repair or cause.link is Link.KEY_STORE else ""
             obstacles.append((cause, warning + advise_people(cause)))
     if obstacles:
         raise wait_for_people(obstacles)
@@ -183,9 +187,12 @@ class RevalidateServers(Action):
         status = await super().poll(ctx, operation)
         patience_ms = revalidation_retry_ms(status.error_code)
         reading = await _read_servers(ctx) if status.error_code else None
-        if reading and any(is_hidden_by_role(reading, access) for access in reading.consumers):
+        if reading is None:
+            return replace(status, patience_ms=patience_ms)
+        if any(is_hidden_by_role(reading, access) for access in reading.consumers):
             patience_ms = 2 * ROLE_SETTLE_MS  # until `probe` asks for access to the key
-        return replace(status, patience_ms=patience_ms)
+        possible = explain_possible_causes(diagnose(reading))
+        return replace(status, patience_ms=patience_ms, hint=possible.hint, traits=possible.traits)
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Block until the last server's databases are accessible; continue if others aren't."""

@@ -12,6 +12,7 @@ from typing import Any, Final
 from drengine.actions.access.approved import IDENTITIES, stored_outputs
 from drengine.actions.access.due_repairs import CHANGE_DATES, list_change_dates
 from drengine.actions.access.read_access import with_validations
+from drengine.actions.access.read_vault import read_vault, read_vault_consumers, search_vaults
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.lookup.storage import try_read
 from drengine.actions.shapes.vault_repair import (
@@ -28,7 +29,6 @@ from drengine.actions.vault_repair.plan_vault_repairs import (
     list_without_grant,
     plan_repairs,
 )
-from drengine.actions.vault_repair.read_vault import read_vault, read_vault_consumers, search_vaults
 from drengine.actions.vault_repair.vault_operator import list_needed_teams, list_own_access
 from drengine.common.azure_ids import is_among
 from drengine.common.canonical_json import as_record

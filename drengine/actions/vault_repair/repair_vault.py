@@ -34,7 +34,6 @@ from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.lookup.target import quick_spec
 from drengine.actions.rules.undelete import list_exemption_commands
 from drengine.actions.shapes.vault_repair import VaultChange
-from drengine.actions.sql.key_access import advise_people
 from drengine.actions.vault_repair.await_vault import wait_for_people
 from drengine.actions.vault_repair.diagnose_vault import (
     LATER_STATE,
@@ -71,7 +70,7 @@ from drengine.common.errors import AzureError
 from drengine.common.gather import send_each
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
-from drengine.estate.access.chain import AccessCause, CauseKind, Diagnosis
+from drengine.estate.access.chain import AccessCause, CauseKind, Diagnosis, advise_people
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.occurrence import DueRepair
 from drengine.estate.access.reading import AccessReading, Barrier, key_name

@@ -1,4 +1,4 @@
-"""Recover a lost HSM: `drengine recover`.
+"""Recover from an outage: `drengine recover`.
 
 `recover_command` has the main path; `recover.planner` and `recover.incident` do the work.
 """
@@ -176,10 +176,10 @@ def recover_command(
     about: dict[str, str],
     **options: Any,
 ) -> int:
-    """Recover a lost HSM: compare the options, start one, and continue until it is protected.
+    """Recover from an outage: compare the options, start one, and continue it to its end.
 
-    It also repairs the access to a key in a Key Vault vault, undeletes the vault, and fails over a
-    failover group whose primary is lost.
+    It repairs the access to a key, undeletes an HSM or a Key Vault vault, rebuilds a lost HSM, and
+    fails over a failover group whose primary is lost.
 
     The command asks only for values that it can't find in Azure, the kit or your files. It changes
     nothing until you start a recovery option. After Ctrl-C or a crash, run the same command again.

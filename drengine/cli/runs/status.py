@@ -33,6 +33,7 @@ from drengine.kit.find import candidate_kits
 from drengine.kit.options import KitOptions
 from drengine.runs.drive.fleet_holds import ADVICE, find_hold
 from drengine.runs.history.home_runs import open_incidents, routine_summary
+from drengine.runs.history.planned_steps import class_label_of
 from drengine.runs.history.recoveries import list_runs
 from drengine.runs.status.kit_view import with_kit
 from drengine.runs.status.result import (
@@ -470,7 +471,8 @@ def _print_rows(home: Home, store: JournalStore, rows: list[RunRow]) -> None:
     """Print a line for each run, followed by a bad verdict or a warning if it has one."""
     for row, remarks in remarks_on(store, rows, home.clock()):
         at = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(row.created_at_ms / 1000))
-        output.say(f"{row.run}  {row.run_class.upper():8}  {row.status:10}  {at}  {row.title}")
+        label = class_label_of(store, row).upper()
+        output.say(f"{row.run}  {label:8}  {row.status:10}  {at}  {row.title}")
         for line in remarks if row.status == RunStatus.FINISHED else in_red(remarks):
             output.say(f"  {line}")
     if sum(row.status == RunStatus.FINISHED for row in rows) > MOST_JUDGED:

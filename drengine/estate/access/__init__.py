@@ -11,7 +11,7 @@ key_roles    who may use a key, by the HSM's role assignments
 
 A key store is an HSM or a Key Vault vault. For a vault, only two links have logic of their own:
 
-vault_reading   what Resource Manager shows of it; `actions/vault_repair/read_vault` reads it
+vault_reading   what Resource Manager shows of it; `actions/access/read_vault` reads it
 vault, vault_role
                 the decisions about the vault itself, and about its policies and Azure roles
 vault_unread    how people can settle what stays unread

@@ -392,3 +392,9 @@ class Diagnosis:
             "causes": [cause.to_json() for cause in self.causes],
             "possible_causes": [cause.to_json() for cause in self.possible_causes],
         }
+
+
+def advise_people(cause: AccessCause) -> str:
+    """Return who removes a cause, how, and with which command."""
+    remedy = ": ".join(filter(None, (cause.team, cause.remedy, cause.command)))
+    return "\n".join([remedy, *(f"{text}: {line}" for text, line in cause.list_alternatives())])

@@ -60,6 +60,7 @@ class Cause(StrEnum):
     REVOKED = "revoked"  # on purpose, as an operator has accepted
     ELSEWHERE = "elsewhere"
     USES_NO_KEY = "uses_no_key"
+    MENTION = "mention"  # it names a key that works, and nothing shows that it needs or lacks it
 
 
 _CAUSES_OF_YES: Final = (Cause.HEALTHY, Cause.PROVED)
@@ -75,7 +76,14 @@ _CAUSES_OF_NO: Final = (
 ACCESS_LOST: Final = (Cause.KEY_UNUSABLE, Cause.NO_IDENTITY, Cause.NO_ROLE)
 """The causes that no revalidation removes."""
 
-_NOT_COUNTED: Final = (Cause.GONE, Cause.STOPPED, Cause.REVOKED, Cause.ELSEWHERE, Cause.USES_NO_KEY)
+_NOT_COUNTED: Final = (
+    Cause.GONE,
+    Cause.STOPPED,
+    Cause.REVOKED,
+    Cause.ELSEWHERE,
+    Cause.USES_NO_KEY,
+    Cause.MENTION,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +184,7 @@ class ConsumerReading:
         missing_region: its region, if it needs the production HSM there and the HSM isn't there.
         passes_firewall: whether the firewall of the production HSM admits it.
         only_names_hsm: whether it has the HSM's address, but neither a key nor an identity.
+        is_mention: its type is unknown, and no inventory shows a role that it has lost.
         identity_problem: why it has no identity with which to use its key; else empty.
         remedy: for `key_problem` or `identity_problem`.
     """
@@ -193,6 +202,7 @@ class ConsumerReading:
     missing_region: str = ""
     passes_firewall: bool | None = True
     only_names_hsm: bool = False
+    is_mention: bool = False
     not_online: tuple[tuple[str, str], ...] = ()
     identity_problem: str = ""
     has_no_own_role: bool = False
@@ -252,6 +262,8 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     """
     if reading.key_problem:
         return Cause.KEY_UNUSABLE, f"its key {reading.key_uri} {reading.key_problem}"
+    if reading.is_mention and not reading.has_role:
+        return Cause.MENTION, "it names the key, but may not use it"
     if reading.identity_problem:
         return Cause.NO_IDENTITY, reading.identity_problem
     if reading.has_role is False:

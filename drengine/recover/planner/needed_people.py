@@ -200,7 +200,7 @@ def describe_approvers(gate: Gate, kit: Kit | None) -> str:
     """Return a phrase for who must approve a gate: names from the kit, or else only the roles."""
     roles = " or ".join(gate.roles)
     if kit is None:
-        return roles if gate.approvals == 1 else f"{gate.approvals} people as {roles}"
+        return roles if gate.approvals == 1 else f"{roles} ({gate.approvals} people)"
     names = _approver_names(gate, kit)
     if gate.approvals > 1:
         only = "only " if 0 < len(names) < gate.approvals else ""

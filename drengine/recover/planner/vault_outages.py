@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from drengine.actions.access.read_vault import search_vaults
 from drengine.actions.vault_repair.diagnose_vault import vault_in
-from drengine.actions.vault_repair.read_vault import search_vaults
 from drengine.azure.ports import Cloud
 from drengine.common.times import instant_ms, utc_seconds, utc_text
 from drengine.estate.access.chain import CauseKind, Diagnosis

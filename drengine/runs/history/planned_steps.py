@@ -9,14 +9,14 @@ from typing import NamedTuple
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId, root_of
 from drengine.common.unexpected import tolerate_unreadable
-from drengine.engine.journal.store import JournalStore
+from drengine.engine.journal.store import JournalStore, RunRow
 from drengine.engine.state.run import RunState
 from drengine.evidence.facts.planned import outline_of
 from drengine.host.runbooks.library import Library, catalogue
 from drengine.runbook.loading.check_expressions import expression_texts
 from drengine.runbook.planning.critical_path import who_does
 from drengine.runbook.types.plan import Plan
-from drengine.runbook.types.runbook import Runbook, Step
+from drengine.runbook.types.runbook import Runbook, RunClass, Step
 
 
 def plan_of(store: JournalStore, run: RunId) -> Plan | None:
@@ -25,6 +25,12 @@ def plan_of(store: JournalStore, run: RunId) -> Plan | None:
         return Plan.from_json(store.get_document(run, "plan"))
     except (DrError, KeyError, TypeError, ValueError, AttributeError):
         return None
+
+
+def class_label_of(store: JournalStore, row: RunRow) -> str:
+    """Return what people are shown as the class of a listed run; see `Plan.class_label`."""
+    plan = plan_of(store, row.run) if row.run_class == RunClass.INCIDENT else None
+    return plan.class_label if plan else row.run_class
 
 
 def runbook_of(store: JournalStore, state: RunState) -> Runbook | None:

@@ -99,7 +99,7 @@ class LostResource:
             rule = "lost-consumer"
         remedy = replace_resource(self.resource).describe()
         if not self.is_certain:
-            remedy = "Get the Reader role on its subscription."
+            remedy = "Correct the finding about that scope. It may need the Reader role."
         elif self.may_be_unswitched:
             is_instance = self.resource.kind == kind_of(MANAGED_INSTANCE).singular
             runbook = "sqlmi-repoint" if is_instance else "consumers-repoint"

@@ -25,6 +25,7 @@ from drengine.estate.recovery.unpurged_hsm import (
     unpurged_hsm_lines,
 )
 from drengine.evidence.text import hsm_names
+from drengine.runs.history.planned_steps import class_label_of
 from drengine.runs.status.auto_heal import estimate_for_run
 from drengine.runs.status.board import phases_of, run_word
 from drengine.runs.status.next_commands import next_commands
@@ -181,6 +182,7 @@ class RunSummary:
         owner: the process that drives the run; None if there is none.
         needed: what the run waits for.
         copy: which HSM of a rehearsal is not purged yet; empty if there is none.
+        class_label: see `Plan.class_label`.
     """
 
     run: RunId
@@ -197,6 +199,7 @@ class RunSummary:
     steps: int = 0
     needed: tuple[RunWait, ...] = ()
     copy: str = ""
+    class_label: str = ""
 
     @property
     def is_over(self) -> bool:
@@ -253,8 +256,15 @@ class Overview:
         is_fresh = time.monotonic() - cached_at < _FRESH_SECONDS
         if cached and cached_count == record_count and self._can_reuse(cached, is_fresh=is_fresh):
             return cached
+        label = cached.class_label if cached else class_label_of(store, row)
         summary = RunSummary(
-            row.run, row.title, row.run_class, row.created_at_ms, row.status, row.status
+            row.run,
+            row.title,
+            row.run_class,
+            row.created_at_ms,
+            row.status,
+            row.status,
+            class_label=label,
         )
         try:
             summary = self._read(store, summary)

@@ -23,6 +23,7 @@ from drengine.lab.arm import resource as hsms
 from drengine.lab.arm import roles as azure_roles
 from drengine.lab.blob.domain import ARM_ACCOUNTS
 from drengine.lab.hsm import network, roles
+from drengine.lab.rough_kinds import Rough
 from drengine.lab.settings import Settings
 from drengine.lab.store import CallRow, Tx
 
@@ -36,11 +37,13 @@ class AccidentAzure(Azure):
 
     Attributes:
         revoked: the consumer whose role is removed on purpose; empty if there is none.
+        hidden: the consumers that only Resource Graph shows, if the lab refuses that.
     """
 
     def __init__(self, accident: Accident, home: Path, stack: ExitStack, **lab: Any) -> None:
         propagation = 60 * ROLE_MINUTES if accident.has_slow_roles else 0
         self.revoked = REVOCABLE.get(accident.revoked, "")
+        self.hidden = accident.services if Rough.REFUSED_GRAPH in accident.story.rough_kinds else ()
         lab.setdefault("spec", with_services(estate_of(accident.story), accident))
         super().__init__(accident.story, home, stack, propagation=propagation, **lab)
         self._accident, self._hsm = accident, self.spec.source_hsm
@@ -75,9 +78,8 @@ class AccidentAzure(Azure):
     def _keep_victims(self, users: list[User]) -> list[User]:
         """The lab can't replace the identity of the further services."""
         hits_identity = any(LINKS.get(kind) == "identity" for kind in self._accident.disasters)
-        return [
-            user for user in users if not (hits_identity and user.name in self._accident.services)
-        ]
+        spared = self._accident.services if hits_identity else self.hidden
+        return [user for user in users if user.name not in spared]
 
     def _narrow_consumer_roles(self, tx: Tx) -> None:
         """Give each consumer only its own key, so that a wider role counts as more access."""
@@ -88,10 +90,10 @@ class AccidentAzure(Azure):
                 tx.put(roles.ASSIGNMENT, store_key, {**assignment, "scope": scope})
 
     def truth(self) -> Truth:
-        """Return the lab's state, in which the revoked consumer counts like a stopped one."""
+        """Return the lab's state, in which a revoked or hidden consumer counts as stopped."""
         truth = super().truth()
         users = (
-            replace(user, is_stopped=True) if user.name == self.revoked else user
+            replace(user, is_stopped=True) if user.name in (self.revoked, *self.hidden) else user
             for user in truth.users
         )
         return replace(truth, users=tuple(users))
@@ -99,11 +101,18 @@ class AccidentAzure(Azure):
     def read_broken_links(self) -> BrokenLinks:
         """Return what is to be repaired."""
         broken = self.read_all_links().items()
-        return {name: links for name, links in broken if name not in (self.revoked, MENTION)}
+        return {
+            name: links
+            for name, links in broken
+            if name not in (self.revoked, MENTION, *self.hidden)
+        }
 
     def read_all_links(self) -> BrokenLinks:
         is_trusted = self.settings["sql_is_trusted_service"]
-        return read_broken_links(self.home, self.clock.now_ms(), is_sql_trusted=is_trusted)
+        links = dict(read_broken_links(self.home, self.clock.now_ms(), is_sql_trusted=is_trusted))
+        if "key-operations-removed" in self._accident.disasters:
+            links.pop(MENTION, None)  # nothing shows which operations it needs
+        return links
 
     def read_access(self) -> set[str]:
         self._names |= {user.principal: user.name for user in self.truth().users}

@@ -89,6 +89,7 @@ class AccidentStage:
             played.faults += judge.wider_access(access, self._azure.read_access())
             played.faults += judge.granted_mention(access, self._azure.read_access(), MENTION)
             played.faults += self._judge_ending()
+            played.faults += self._judge_hidden()
             played.faults += self._judge_evidence()
             self._wrap_up()
             if self._accident.has_second_incident and played.ending == "protected":
@@ -273,6 +274,11 @@ class AccidentStage:
         can_protect = self._has_kit and not self._accident.is_only_administrator
         if operator.journal.open_runs or (can_protect and self._played.ending != "protected"):
             yield f"all have their key, but the incident stays open: {result[-400:]}"
+
+    def _judge_hidden(self) -> Iterator[str]:
+        screens = " ".join(terminal.text for terminal in self._operator.terminals)
+        if self._azure.hidden and "Resource Graph" not in screens:
+            yield "no screen says that Resource Graph wasn't read, which hides consumers"
 
     def _judge_evidence(self) -> Iterator[str]:
         journal, principal = self._operator.journal, self._azure.teams.principal

@@ -366,3 +366,11 @@ def test_a_server_without_its_key_and_its_role_gets_both_before_it_is_revalidate
     azure = Azure(server, keys=[version("1", enabled=False)], roles=[], statuses=("Inaccessible",))
     commands = [line.split()[1:3] for line in remedy_command(azure).split(" && ")]
     assert commands == [["keyvault", "key"], ["keyvault", "role"], ["sql", "server"]]
+
+
+@pytest.mark.parametrize(("had_role", "cause"), [(False, Cause.MENTION), (True, Cause.NO_ROLE)])
+def test_a_resource_of_an_unknown_type_lacks_its_key_only_if_it_has_lost_a_role(had_role, cause):
+    app = replace(DISKS, type="microsoft.logic/workflows", identity=KeyIdentity(principal="own"))
+    roles = [{"principal": "own", "scope": "/keys/data", "role": CRYPTO_SERVICE_USER}]
+    inventory = {"consumers": [app.to_json()], "roles": roles if had_role else []}
+    assert Azure(app, roles=[], inventory=inventory).cause() is cause

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 from support.access_readings import healthy, with_firewall
 from support.fake_reads import closed_hsm, context
+from support.vault_readings import healthy_vault
 
 from drengine.actions.sql import revalidation_failures
 from drengine.actions.sql.databases import REEVALUATE
 from drengine.common.errors import AzureError, NotAuthorized
 from drengine.common.traits import Trait
 from drengine.driver.azure_failures import with_sql_retry
+from drengine.estate.access.reading import EndpointFault
 from drengine.estate.azure_resources import Database, Protector
 
 MI = "/subscriptions/s/resourceGroups/rg/providers/Microsoft.Sql/managedInstances/mi"
@@ -108,8 +111,32 @@ def test_a_roles_code_is_not_waited_out_if_the_role_was_read_as_missing():
     assert with_sql_retry(error, REEVALUATE.spec) == {"transient": False, "traits": error["traits"]}
 
 
+@pytest.fixture
+def in_vault(monkeypatch):
+    def let_steps_read(reading):
+        for name in ("read_vault_consumers", "read_vault", "with_validations"):
+            monkeypatch.setattr(revalidation_failures, name, AsyncMock(return_value=reading))
+
+    return let_steps_read
+
+
+def test_a_failed_revalidation_shows_the_command_for_a_vaults_rejected_endpoint(in_vault):
+    endpoint = SimpleNamespace(id="/endpoint", name="endpoint")
+    rejected = EndpointFault(endpoint, "rejected", commands=("az replace it",))
+    in_vault(replace(healthy_vault(), endpoint_faults=(rejected,)))
+    ctx = Instance("a").given(inputs={"target_vault": "kv", "target_hsm": ""})
+
+    explanation = asyncio.run(revalidation_failures.explain_failure(ctx, MI, DECLINED))
+
+    assert explanation.hint.index("az replace it") < explanation.hint.index("Reseed manually")
+    assert not explanation.stops
+
+
 @pytest.mark.parametrize(("code", "may_reseed"), [(DECLINED, True), ("InternalServerError", False)])
-def test_only_a_declined_revalidation_after_a_vaults_repair_leads_to_reseeding(code, may_reseed):
+def test_only_a_declined_revalidation_after_a_vaults_repair_leads_to_reseeding(
+    code, may_reseed, in_vault
+):
+    in_vault(healthy_vault())
     ctx = Instance("a").given(inputs={"target_vault": "kv", "target_hsm": ""})
     explanation = asyncio.run(revalidation_failures.explain_failure(ctx, MI, code))
     assert (revalidation_failures.RESEED_MANUALLY in explanation.hint) is may_reseed

@@ -146,10 +146,10 @@ class SecondRegionDown(Pair):
         return (await super().instances())[0]
 
     async def find(self, _: str) -> Any:
-        return Mock(spec=IndexedHsm) if self.is_key_store_lost else None
+        return Mock(spec=IndexedHsm) if self.is_hsm_lost else None
 
     def stating(self, *, is_hsm_lost: bool = False, **values: str) -> Any:
-        self.is_key_store_lost = is_hsm_lost
+        self.is_hsm_lost = is_hsm_lost
         indexed = [
             Consumer(f"{MI}/{name}", MANAGED_INSTANCE, name, "rg", f"{name}land", "s", SOURCE)
             for name in self.listed

@@ -45,6 +45,7 @@ CASES = {
     Cause.ACCESS_NOT_PROVED: (replace(USABLE, passes_firewall=None), UNKNOWN),
     Cause.NO_REGION: (replace(USABLE, missing_region="northeurope"), UNKNOWN),
     Cause.USES_NO_KEY: (ConsumerReading(NEW.uri, only_names_hsm=True), UNKNOWN),
+    Cause.MENTION: (replace(USABLE, has_role=False, is_mention=True), UNKNOWN),
     Cause.VALIDATION_FAILED: (USABLE, NO),
     Cause.NOT_ONLINE: (replace(USABLE, inaccessible=(), not_online=(("a", "Suspect"),)), UNKNOWN),
     Cause.GONE: (ConsumerReading(exists=False), UNKNOWN),

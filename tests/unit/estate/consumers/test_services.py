@@ -7,8 +7,8 @@ from support.access_readings import GROUP, IDENTITY, healthy, with_access, with_
 from support.vault_readings import USE, VAULT, VAULT_KID, healthy_vault, with_settings
 
 from drengine.actions.access.read_access import read_consumer
+from drengine.actions.access.vault_endpoints import read_endpoint_faults
 from drengine.actions.consumers.remedy import find_remedy
-from drengine.actions.vault_repair.vault_endpoints import read_endpoint_faults
 from drengine.azure.consumers import parse_encryption_scope, parse_graph_row
 from drengine.azure.tenant_vaults import parse_vault_resource
 from drengine.common.addresses import NamedKeyStore

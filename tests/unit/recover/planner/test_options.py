@@ -301,7 +301,7 @@ def test_a_takeover_names_who_would_approve_instances_that_are_found_late(purged
 def test_no_one_is_needed_for_a_gate_that_the_plan_skips(purged, skipped, is_needed):
     plan = Mock(summary={"skipped": skipped})
     people = people_for(purged([SHOP]), RecoveryOption("mhsm-region-failover", ""), plan)
-    assert ("2 people as database-owner" in people) is is_needed
+    assert ("database-owner (2 people)" in people) is is_needed
     assert sum("database-owner" in entry for entry in people) == 1
 
 

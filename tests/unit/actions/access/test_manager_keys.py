@@ -9,7 +9,7 @@ import pytest
 from support.access_readings import NOW, with_resource
 from support.vault_readings import VAULT_KID, healthy_vault, with_unread_key
 
-from drengine.actions.vault_repair.manager_keys import with_manager_keys
+from drengine.actions.access.manager_keys import with_manager_keys
 from drengine.common.errors import AzureError
 from drengine.estate.access.chain import Link
 from drengine.estate.access.diagnose import diagnose

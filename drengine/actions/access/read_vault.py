@@ -16,12 +16,12 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from drengine.actions.access.manager_keys import with_manager_keys
 from drengine.actions.access.read_access import describe_instance, read_consumer, with_identities
 from drengine.actions.access.read_hsm import read_keys
+from drengine.actions.access.vault_endpoints import read_endpoint_faults
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
-from drengine.actions.vault_repair.manager_keys import with_manager_keys
-from drengine.actions.vault_repair.vault_endpoints import read_endpoint_faults
 from drengine.azure.ports import Cloud
 from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.azure_ids import group_of
