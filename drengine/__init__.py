@@ -1,4 +1,4 @@
-"""Recover an Azure Managed HSM after a disaster, step by step from a runbook.
+"""Recover Azure Managed HSMs, Key Vault vaults and their databases, step by step from a runbook.
 
 `runbook` turns YAML into a frozen plan. `engine` decides a run's next step from its journal,
 `driver` performs it, and `actions` say what it does in Azure. `recover` chooses the runbooks after

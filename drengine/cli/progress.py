@@ -92,10 +92,10 @@ class Lines(Events):
         if event is None:
             return
         text = f"{event.symbol} {event.name}: {event.text}"
-        # Each line of a wait's or a verification's advice may end with a command, which must not
-        # run into the next one.
+        # Each line of the advice for a wait, a retry or a verification may end with a command,
+        # which must not run into the next one.
         error = record.body.get("error") or {}
-        has_advice = "recheck_ms" in error or error.get("code") == "DR-S003"
+        has_advice = {"recheck_ms", "patience_ms"} & {*error} or error.get("code") == "DR-S003"
         for line in text.splitlines() if has_advice else [text]:
             self._print_line(state, record, line)
 

@@ -6,6 +6,7 @@ passphrase, because that would have to be stored beside it, and it signs only th
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -84,7 +85,12 @@ def read_identity(home: Home) -> Identity | None:
 
 
 def save_identity(home: Home, identity: Identity) -> None:
-    """Record who works in this state directory."""
+    """Record who works in this state directory. An owner may need the earlier key once more."""
+    with suppress(InputFileError):
+        earlier = read_identity(home)
+        if earlier and earlier.public != identity.public:
+            path = own_folder(home) / f"old-{earlier.key.keyid[:12]}-identity.json"
+            replace_file(path, canonical(asdict(earlier)), "your identity")
     replace_file(
         _create_own_folder(home) / "identity.json", canonical(asdict(identity)), "your identity"
     )
@@ -121,16 +127,19 @@ def set_keys_aside(home: Home) -> None:
     for path in (key_file, key_file.with_suffix(PUBLIC_SUFFIX), signing_key_file(home)):
         if path.exists():
             path.rename(path.with_name(f"old-{now_ms}-{path.name}"))
+    identity = read_identity(home)
+    if identity and identity.key_file == str(key_file.absolute()):
+        renamed = key_file.absolute().with_name(f"old-{now_ms}-{key_file.name}")
+        save_identity(home, replace(identity, key_file=str(renamed)))
 
 
-def list_earlier_identities(home: Home, name: str) -> list[Identity]:
-    """Return a person with each key that `set_keys_aside` has kept."""
-    key_files = own_folder(home).glob(f"old-*-{default_key_file(home).name}")
-    return [
-        Identity(name, "p256", str(path), read_text(path.with_suffix(PUBLIC_SUFFIX), "your key"))
-        for path in key_files
-        if path.with_suffix(PUBLIC_SUFFIX).exists()
-    ]
+def list_earlier_identities(home: Home) -> list[Identity]:
+    """Return the identities whose keys this person has replaced. Damaged ones are left out."""
+    identities = []
+    for path in sorted(own_folder(home).glob("old-*-identity.json")):
+        with suppress(ValueError, TypeError, InputFileError):
+            identities.append(Identity(**parse_strict(read_text(path, "your identity"))))
+    return identities
 
 
 def valid_name(typed: str) -> str:

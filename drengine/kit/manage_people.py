@@ -284,7 +284,8 @@ def enrolment_advice(content: Content) -> Iterator[str]:
 def warn_of_several_shares(content: Content) -> list[str]:
     """Return a warning for each custodian who holds more than one share of the security domain."""
     holders = changes.share_holders(content.people, content.domain)
-    counts = Counter(holder.name for holder in holders)
+    names = {comparable(holder.name): holder.name for holder in holders}
+    counts = Counter(names[comparable(holder.name)] for holder in holders)
     return [
         f"{name} holds {count} key shares, and {content.domain['required']} open the security"
         " domain. That weakens the quorum, so no ceremony starts until each share has its own"

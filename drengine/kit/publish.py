@@ -231,7 +231,8 @@ def require_owner(content: Content, keyid: str) -> str:
     owner_names = ", ".join(owner.name for owner in content.people.with_role(OWNER))
     raise GuardError(
         "only an owner can change the kit, and your key isn't an owner's; nothing was changed",
-        hint=f"Ask an owner: {owner_names}.\n{IF_OWNERS_HAVE_LEFT}",
+        hint=f"Ask an owner: {owner_names}. If you are one, and have replaced your key, have it"
+        f" admitted first: drengine people\n{IF_OWNERS_HAVE_LEFT}",
     )
 
 

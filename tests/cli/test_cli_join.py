@@ -168,28 +168,27 @@ def test_an_owner_signs_the_admission_of_their_new_key_with_the_old_one(by, join
     assert by("ada", "join").document["admitted"]
 
 
-def test_an_owner_whose_old_key_is_elsewhere_gets_commands_that_sign_with_it(by, join):
-    by("olga", "people", "--admit", join("ada")["code"], "--role", "ada=owner")
-    renewed = by("olga", "join", "--new-key").document
-    (proposal,) = by("ada", "people", "--admit", renewed["code"]).document["proposals"]
+def test_a_sole_owner_admits_their_own_new_key_with_an_old_one_that_is_elsewhere(by):
+    code = by("olga", "join", "--new-key").document["code"]
 
-    refused = by("olga", "people", "--sign", proposal["id"]).document
+    admitted = by("olga", "people", typed=(code, "none", "y"))
 
-    assert f"drengine join --key {renewed['key']}" in refused["hint"]
-    by("olga", "join", "--key", "olga.key")
-    assert by("olga", "people", typed=("y",)).code == 0
-    assert by("olga", "join", "--key", renewed["key"]).document["admitted"]
+    assert (admitted.code, "olga.key" in admitted.err) == (0, True)
+    assert by("olga", "join").document["admitted"]
 
 
-def test_a_second_key_of_one_custodian_is_a_warning_until_a_successor_has_it(by, join):
+def test_a_second_key_of_one_custodian_is_a_warning_until_a_successor_has_it(site, by, join):
     by("olga", "people", "--admit", join("ada", *custodian(1))["code"])
 
     admitted = by("olga", "people", "--admit", join("ada", *custodian(2))["code"])
 
     assert "ada holds 2 key shares" in admitted.err
+    assert "no ceremony starts" in whom_to_call(site)
     assert admitted.document["uncounted_custodians"] == {"ada": "same person"}
     assert not any("are enrolled" in line for line in admitted.document["advice"])
-    handed_over = by("olga", "people", "--admit", join("ben", *custodian(2))["code"]).document
+    by("olga", "people", "--admit", join("ben", *custodian(2))["code"])
+    join("ada", *custodian(1))  # as `people` then advises
+    handed_over = by("olga", "people").document
     assert handed_over["uncounted_custodians"] == {}
     assert any("2 of 3 custodians are enrolled" in line for line in handed_over["advice"])
 

@@ -1,1 +1,9 @@
-"""Read what the diagnosis in `estate/access` needs. Start with `read_access`."""
+"""Read what the diagnosis in `estate/access` needs, and plan the repairs of an HSM's triage.
+
+read_access       reads the chain of an HSM's consumers, with `read_hsm` and `read_network`
+read_vault        the same for a vault, with `manager_keys` and `vault_endpoints`
+plan_repairs      turns a diagnosis into what a triage stores, and its gate signs
+found_causes      remembers the causes, to notice later which of them are gone
+after_undelete, private_access
+                  check the consumers of an undeleted HSM
+"""

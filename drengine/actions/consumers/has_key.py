@@ -98,13 +98,6 @@ class _KeyAccess:
     assignments: Sequence[RoleAssignment] = ()
 
 
-def _has_lost_role(consumer: Consumer, access: _KeyAccess) -> bool:
-    """Whether an identity of a consumer had a role before the loss, and may have none now."""
-    had_role = access.roles_before.find_users(consumer) if access.roles_before else set()
-    has_role = access.roles.find_users(consumer) if access.roles else set()
-    return not (had_role - has_role).isdisjoint(map(str.lower, consumer.principals))
-
-
 class KeyStateReader:
     """Reads whether consumers have their key.
 
@@ -360,12 +353,24 @@ class KeyStateReader:
             )
         reading = replace(
             reading,
-            is_mention=is_mention(consumer) and not _has_lost_role(consumer, access),
+            is_mention=is_mention(consumer) and not self._may_have_lost_role(consumer, access),
             has_role=has_role,
             has_no_own_role=why_unknown == NO_OWN_ROLE,
             unproved=access.unread or why_unknown,
         )
         return await self._add_diagnosis(reading, consumer, hsm, access)
+
+    def _may_have_lost_role(self, consumer: Consumer, access: _KeyAccess) -> bool:
+        """Whether the roles are unread, or a recorded one that it may have used is gone."""
+        if access.roles is None:
+            return True
+        before = access.roles_before.find_users(consumer) if access.roles_before else set()
+        recorded = self._before.consumers.get(consumer.id.lower(), consumer)
+        own = {principal.lower() for principal in (*consumer.principals, *recorded.principals)}
+        groups = before - self._no_groups - self._before.non_group_principals
+        is_replaced = not own.issubset(map(str.lower, consumer.principals))
+        lost = before - access.roles.find_users(consumer)
+        return bool(lost & (own | groups)) or (is_replaced and bool(before & own))
 
     async def _add_diagnosis(
         self, reading: ConsumerReading, consumer: Consumer, hsm: NamedKeyStore, access: _KeyAccess

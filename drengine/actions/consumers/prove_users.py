@@ -467,8 +467,7 @@ def _consumer_tasks(ctx: StepContext, result: _SearchResult) -> Iterator[ManualT
     for consumer, state in result.consumers:
         is_on_target = ctx.target.holds(state.key_uri or consumer.key_uri)
         is_stopped_on_lost = state.cause is Cause.STOPPED and not is_on_target
-        # Only an inventory shows that a mention has lost no role.
-        is_unsettled = state.cause is Cause.MENTION and not recorded
+        is_unsettled = state.cause is Cause.MENTION
         if not (state.may_lack_key or is_stopped_on_lost or is_unsettled):
             continue
         if consumer.id.lower() in planned:

@@ -125,8 +125,8 @@ async def check_consumers(ctx: StepContext, hsms: Sequence[HsmResource]) -> Cons
     own_states = await each(reader.read_consumer, own_consumers)
     own_findings = []
     for consumer, state in zip(own_consumers, own_states, strict=True):
-        if not state.may_lack_key:  # it has its key, or isn't running
-            continue
+        if not (state.may_lack_key or state.cause is Cause.MENTION):
+            continue  # it has its key, or isn't running
         is_down = state.answer is HasKey.NO
         lost = await _unrestored_key_finding(ctx, consumer, state.key_uri) if is_down else None
         own_findings.append(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -21,8 +22,9 @@ from drengine.actions.sql.protectors import advise_after_switch
 from drengine.common.addresses import NamedKeyStore
 from drengine.common.errors import AzureError
 from drengine.common.traits import Trait
-from drengine.estate.access.chain import Diagnosis, advise_people
+from drengine.estate.access.chain import AccessCause, advise_people
 from drengine.estate.access.diagnose import diagnose
+from drengine.estate.access.reasons import link_of_code
 from drengine.estate.azure_error_codes import NO_CONDITION_CODES, is_unknown_refusal
 from drengine.estate.consumers.key_state import NOT_THERE
 
@@ -69,24 +71,27 @@ async def explain_failure(ctx: StepContext, instance: str, code: str) -> Explana
     if fail_back:
         explanation = diagnosed or Explanation()
         return replace(explanation, commands=(*explanation.commands, fail_back))
-    if "target_vault" in ctx.inputs:
+    if "target_vault" in ctx.inputs and is_about_key_access(code):
         possible = await _find_possible_causes(ctx, instance)
         declined = _advise_if_declined(ctx, instance) if code in NO_CONDITION_CODES else ""
         return replace(possible, advice="\n".join(filter(None, (possible.advice, declined))))
     return diagnosed or Explanation(advice=await _advise_if_switched(ctx, instance, code))
 
 
-def explain_possible_causes(diagnosis: Diagnosis) -> Explanation:
+def is_about_key_access(code: str) -> bool:
+    """Whether a revalidation's error says that SQL can't use the key, and not something else."""
+    return code in NO_CONDITION_CODES or link_of_code(code) is not None
+
+
+def explain_possible_causes(causes: Iterable[AccessCause]) -> Explanation:
     """Return the remedies of the causes that a failed revalidation has made likely.
 
     They are shown at once, and the step keeps trying while people apply them.
     """
-    lines = [
-        f"Possible cause: {cause.text}. {NOT_APPROVED if cause.repair else ''}".rstrip()
-        + f"\n{advise_people(cause)}"
-        for cause in diagnosis.possible_causes
-    ]
-    return Explanation(advice="\n".join(lines), traits=(Trait.PLANNED_WAIT,) if lines else ())
+    lines = [f"Possible cause: {cause.text}.\n{advise_people(cause)}" for cause in causes]
+    if not lines:
+        return Explanation()
+    return Explanation(advice="\n".join([NOT_APPROVED, *lines]), traits=(Trait.PLANNED_WAIT,))
 
 
 async def _find_possible_causes(ctx: StepContext, instance: str) -> Explanation:
@@ -95,9 +100,10 @@ async def _find_possible_causes(ctx: StepContext, instance: str) -> Explanation:
     try:
         users = await read_vault_consumers(cloud, ctx.where, [instance_as_consumer(instance, "")])
         reading = await read_vault(cloud, ctx.where, name, consumers=users, now_ms=ctx.now_ms)
-        return explain_possible_causes(diagnose(await with_validations(cloud, reading)))
+        diagnosis = diagnose(await with_validations(cloud, reading))
     except AzureError:
         return Explanation()  # the revalidation's own error is still shown
+    return explain_possible_causes(diagnosis.possible_causes)
 
 
 def _advise_if_declined(ctx: StepContext, instance: str) -> str:

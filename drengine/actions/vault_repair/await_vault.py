@@ -21,7 +21,11 @@ from drengine.actions.hsm.grants import ROLE_SETTLE_MS
 from drengine.actions.key_use.stopped_instances import instance_as_consumer
 from drengine.actions.sql.protectors import GROUP_INPUT, REVALIDATION_MS
 from drengine.actions.sql.restore_access import WaitingInProcess
-from drengine.actions.sql.revalidation_failures import NOT_APPROVED, explain_possible_causes
+from drengine.actions.sql.revalidation_failures import (
+    NOT_APPROVED,
+    explain_possible_causes,
+    is_about_key_access,
+)
 from drengine.actions.vault_repair.diagnose_vault import (
     NEEDS_VAULT,
     list_planned_consumers,
@@ -48,6 +52,7 @@ from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.reading import AccessReading, Barrier, ConsumerAccess, key_name
 from drengine.estate.api_versions import SQL
 from drengine.estate.azure_error_codes import revalidation_retry_ms
+from drengine.estate.consumers.key_validation import UNTESTED
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.recovery.purpose import REPAIRS_VAULT
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Permissions, Repeat
@@ -134,7 +139,9 @@ class AwaitInstances(ReadAction):
         instances = [instance_as_consumer(member["id"], "") for member in members]
         reading = await with_validations(ctx.cloud, await read_chains(ctx, instances))
         await require_no_cause(ctx, reading)
-        return {}
+        # With this output, the keys count as back only once the revalidation has shown that.
+        causes = diagnose(reading).possible_causes
+        return {UNTESTED: causes[0].text} if causes else {}
 
     async def verify(self, ctx: StepContext) -> Verified:
         del ctx
@@ -191,7 +198,9 @@ class RevalidateServers(Action):
             return replace(status, patience_ms=patience_ms)
         if any(is_hidden_by_role(reading, access) for access in reading.consumers):
             patience_ms = 2 * ROLE_SETTLE_MS  # until `probe` asks for access to the key
-        possible = explain_possible_causes(diagnose(reading))
+        failed = tuple(row for row in reading.consumers if row.resource.id == ctx.before["server"])
+        causes = diagnose(replace(reading, consumers=failed)).possible_causes
+        possible = explain_possible_causes(causes if is_about_key_access(status.error_code) else ())
         return replace(status, patience_ms=patience_ms, hint=possible.hint, traits=possible.traits)
 
     async def verify(self, ctx: StepContext) -> Verified:

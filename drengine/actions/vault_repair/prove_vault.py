@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from drengine.actions.access.approved import stored_outputs
@@ -36,7 +37,7 @@ from drengine.estate.consumers.kinds import (
     is_mention,
     kind_of,
 )
-from drengine.estate.recovery.outcome import LOSSES
+from drengine.estate.recovery.outcome import LOSSES, UNPLANNED
 from drengine.estate.recovery.purpose import DIAGNOSES_VAULT, PROVES_VAULT
 from drengine.runbook.types.catalogue import ActionSpec, Repeat
 from drengine.runbook.types.findings import ok, warn
@@ -75,7 +76,7 @@ class ProveVaultConsumers(ReadAction):
             elif not is_mention(chain.consumer):
                 chains.append(chain)
         open_chains = [chain for chain in chains if _is_open(ctx, reading, chain)]
-        without_key = [_describe_doubt(ctx, reading, chain) for chain in open_chains]
+        without_key = [_describe_open_consumer(ctx, reading, chain) for chain in open_chains]
         servers = [chain.consumer for chain in chains if chain.consumer.type == SQL_SERVER]
         reads = await each(
             lambda server: try_read(ctx.cloud.consumers.databases(server.id)), servers
@@ -95,6 +96,7 @@ class ProveVaultConsumers(ReadAction):
             "unsettled": [chain.consumer.name for chain in open_chains if chain.access.key_use],
             "restored": describe_changes(list_sent(ctx), reading),
             "revoked": revoked,
+            UNPLANNED: _list_late_servers(ctx, chains),
             "server_databases": await read_server_statuses(
                 ctx.cloud, (row.consumer for row in chains)
             ),
@@ -113,6 +115,12 @@ class ProveVaultConsumers(ReadAction):
 
     def manual(self, ctx: StepContext) -> str:
         return f"{recover_command(ctx)} --new --out plan.json"
+
+
+def _list_late_servers(ctx: StepContext, chains: Sequence[AccessChain]) -> list[str]:
+    """Return the servers and databases that were revalidated. Only this step shows them back."""
+    asked = {server for outputs in ctx.outputs.values() for server in outputs.get("asked", ())}
+    return [chain.consumer.name for chain in chains if chain.consumer.id in asked]
 
 
 def _list_unread_links(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> list[Link]:
@@ -141,7 +149,9 @@ def _is_open(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> bo
     return is_still_down or bool(_list_unread_links(ctx, reading, chain))
 
 
-def _describe_doubt(ctx: StepContext, reading: AccessReading, chain: AccessChain) -> dict[str, Any]:
+def _describe_open_consumer(
+    ctx: StepContext, reading: AccessReading, chain: AccessChain
+) -> dict[str, Any]:
     """Return the evidence for a consumer that isn't known to have its key."""
     consumer, unread_links = chain.consumer, _list_unread_links(ctx, reading, chain)
     why = "every link to its key works, but Azure still reports it as inaccessible"

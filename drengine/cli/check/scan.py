@@ -112,9 +112,10 @@ def scan_command(
 ) -> int:
     """Show which databases depend on which key, and whether each can use it.
 
-    Searches your subscriptions for SQL, disks and storage with a key in a Managed HSM or a Key
-    Vault vault. It changes nothing, needs no setup, and works with the role Reader. Exits with 0 if
-    there is nothing to do, and with 10 if there is a finding or something couldn't be checked.
+    Searches your subscriptions for databases, disks, storage and other resources with a key in a
+    Managed HSM or a Key Vault vault. It changes nothing, needs no setup, and works with the role
+    Reader. Exits with 0 if there is nothing to do, and with 10 if there is a finding or something
+    couldn't be checked.
 
     \b
       drengine scan

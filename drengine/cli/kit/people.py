@@ -27,7 +27,7 @@ from drengine.cli.kit.opening import open_typed_kit
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.kit.person import TerminalPerson
 from drengine.cli.options import auth_option, options
-from drengine.common.errors import GuardError, InputError, KitUnavailable, UsageError
+from drengine.common.errors import InputError, KitUnavailable, UsageError
 from drengine.common.files import read_file, typed_path
 from drengine.common.shell import command
 from drengine.common.text import one_line
@@ -140,9 +140,7 @@ def people_command(
         if any(wanted.values()):
             _apply_options(opened, person, wanted, known_roles(gates), asks=asks)
         elif asks and not export and not opened.problem:
-            owner = _own_owner_name(opened)
-            if owner:
-                _guide_owner(opened, person, owner, gates)
+            _guide_owner(opened, person, gates)
         if was_owner and not opened.problem:
             _update_copies(opened, version_before)
         if export:
@@ -202,8 +200,28 @@ def _waits_without_spare_owner(kit: Kit, listing: dict[str, Any]) -> bool:
 
 def _own_owner_name(kit: Kit) -> str:
     """Return the name of the person who has joined here if they are an owner; otherwise empty."""
-    identity = read_identity(kit.home)
+    identity = _find_owner_identity(kit)
     return kit.content.people.signer_in_role(identity.key.keyid, OWNER) if identity else ""
+
+
+def _find_owner_identity(kit: Kit) -> Identity | None:
+    """Return the person here with the key that signs as an owner; it may be an earlier one."""
+    identity = read_identity(kit.home)
+    identities = (identity, *list_earlier_identities(kit.home)) if identity else ()
+    for candidate in identities:
+        is_own = identity and candidate.name == identity.name
+        if is_own and kit.content.people.signer_in_role(candidate.key.keyid, OWNER):
+            return candidate
+    return None
+
+
+def _open_owner_key(person: TerminalPerson, identity: Identity) -> Signer:
+    """Open the key with which an owner signs, and say so if it is their earlier one."""
+    if identity.key_file != person.require_identity().key_file:
+        notice = "Your new key isn't admitted yet, so you sign with your old key and passphrase"
+        fallback = "If you can't open that key, press Ctrl+C. Other owners must then sign."
+        output.say_wrapped([f"{notice}: {identity.key_file}", fallback], err=True)
+    return person.signer(identity)
 
 
 def _apply_options(
@@ -218,9 +236,9 @@ def _apply_options(
         InputError: `--sign` names no open proposal.
     """
     people_changes = _parse_people_changes(kit, changes, roles, asks=asks)
-    identity = _choose_owner_identity(kit, person.require_identity())
+    identity = _find_owner_identity(kit) or person.require_identity()
     owner = publish.require_owner(kit.content, identity.key.keyid)
-    open_key = partial(person.signer, identity)
+    open_key = partial(_open_owner_key, person, identity)
     if changes["withdraw"]:
         # Proposing the unchanged content replaces this owner's earlier proposal.
         publish.propose(kit, kit.content, open_key())
@@ -240,30 +258,6 @@ def _apply_options(
         output.say_to_stderr(
             f"When the change is in effect, give the daily job its new key: {path}"
         )
-
-
-def _choose_owner_identity(kit: Kit, identity: Identity) -> Identity:
-    """Return the identity to sign with: until an owner's new key is admitted, their earlier one.
-
-    Raises:
-        GuardError: the person is an owner, but the key that the kit knows isn't on this machine.
-    """
-    people = kit.content.people
-    member = people.find_person(identity.name)
-    if member not in people.with_role(OWNER) or people.signer_in_role(identity.key.keyid, OWNER):
-        return identity
-    for earlier in list_earlier_identities(kit.home, identity.name):
-        if people.signer_in_role(earlier.key.keyid, OWNER):
-            notice = "Your new key isn't admitted yet, so you sign with your old key and passphrase"
-            fallback = "If you can't open that key, other owners must sign."
-            output.say_wrapped([f"{notice}: {earlier.key_file}", fallback], err=True)
-            return earlier
-    raise GuardError(
-        "your new key isn't admitted yet, so it can't sign; nothing was changed",
-        hint="Have another owner admit it. If their proposal then needs your signature:\n"
-        "  drengine join --key OLD_KEY_FILE\n  drengine people\n"
-        f"  {command('drengine join --key {}', identity.key_file)}\n{publish.IF_OWNERS_HAVE_LEFT}",
-    )
 
 
 def _parse_people_changes(
@@ -322,12 +316,15 @@ def _signable_proposals(kit: Kit) -> list[publish.VersionProposal]:
     return [*publish.half_signed_proposals(kit), *proposed]
 
 
-def _guide_owner(kit: Kit, person: TerminalPerson, owner: str, gates: Sequence[Gate]) -> None:
+def _guide_owner(kit: Kit, person: TerminalPerson, gates: Sequence[Gate]) -> None:
     """Ask an owner to sign another owner's proposal, and then to admit each person who waits.
 
     No one is admitted while a newer version of the kit still lacks its second signature.
     """
-    open_key = partial(person.signer, person.require_identity())
+    identity, owner = _find_owner_identity(kit), _own_owner_name(kit)
+    if identity is None:
+        return
+    open_key = partial(_open_owner_key, person, identity)
     for proposal in _signable_proposals(kit):
         if proposal.by != owner and _countersign(kit, open_key, proposal, asks=True):
             break

@@ -184,7 +184,7 @@ class ConsumerReading:
         missing_region: its region, if it needs the production HSM there and the HSM isn't there.
         passes_firewall: whether the firewall of the production HSM admits it.
         only_names_hsm: whether it has the HSM's address, but neither a key nor an identity.
-        is_mention: its type is unknown, and no inventory shows a role that it has lost.
+        is_mention: its type is unknown, the roles were read, and it can't have lost a recorded one.
         identity_problem: why it has no identity with which to use its key; else empty.
         remedy: for `key_problem` or `identity_problem`.
     """
@@ -262,10 +262,11 @@ def _decide_on_production(reading: ConsumerReading) -> tuple[Cause, str]:
     """
     if reading.key_problem:
         return Cause.KEY_UNUSABLE, f"its key {reading.key_uri} {reading.key_problem}"
-    if reading.is_mention and not reading.has_role:
-        return Cause.MENTION, "it names the key, but may not use it"
     if reading.identity_problem:
         return Cause.NO_IDENTITY, reading.identity_problem
+    is_key_usable = reading.key_problem == "" and not is_inaccessible(reading.state)
+    if reading.is_mention and is_key_usable and not reading.has_role:
+        return Cause.MENTION, "it names the key without a role of its own, so it may not use it"
     if reading.has_role is False:
         return Cause.NO_ROLE, "its identity has no role on the HSM that allows using the key"
 

@@ -223,7 +223,7 @@ def _key_access_steps(run: RunState) -> list[str]:
     has_failed_try = any(
         run.steps[step].error and run.steps[step].status is StepStatus.SKIPPED for step in tries
     )
-    is_untested = any(UNTESTED in run.steps[step].outputs for step in tries)
+    is_untested = any(UNTESTED in run.steps[step].outputs for step in steps)
     if has_failed_try or (is_untested and not steps_that(run.first_record, SWITCHES_CONSUMER)):
         # Only the revalidation shows when the key could be used after all.
         steps += steps_that(run.first_record, REVALIDATES)

@@ -23,6 +23,7 @@ from drengine.kit.manage_people import (
     describe_standing,
     list_members,
     uncounted_custodians,
+    warn_of_several_shares,
 )
 from drengine.recover.planner.compare_options import will_be_true
 from drengine.recover.planner.find_options import RecoverySituation
@@ -248,6 +249,7 @@ def _describe_custodians(kit: Kit | None) -> str:
     parts = [
         ", ".join(sorted(holders.difference(uncounted or ()))),
         "not checked who is ready" if uncounted is None else "; ".join(not_ready),
+        *warn_of_several_shares(kit.content),
     ]
     names = "; ".join(filter(None, parts))
     quorum = f"{kit.content.domain['required']} custodians"

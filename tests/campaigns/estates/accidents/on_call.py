@@ -110,7 +110,7 @@ class AccidentOperator(Operator):
 
     def _pass_on_tasks(self) -> bool:
         """Have the teams run the new commands on the screen, if applications or the run need it."""
-        if not (self._has_stopped() or self._azure.read_broken_links()):
+        if not (self._has_stopped() or self._azure.read_broken_links() or self._lacks_only_task()):
             return False
         has_changed = self._ask_network_team()
         screen = self.terminal.screen
@@ -148,6 +148,13 @@ class AccidentOperator(Operator):
 
     def _has_stopped(self) -> bool:
         return bool(self.journal.open_runs) and not self.terminal.is_running
+
+    def _lacks_only_task(self) -> bool:
+        """Whether a team that can end as protected has ended with a task instead."""
+        accident = self._accident
+        is_limited = accident.is_only_administrator or accident.is_outside or accident.vaults
+        has_task = re.search(r"not protected .*Next: drengine actions show", self.terminal.text)
+        return bool(has_task) and not (is_limited or "no-kit" in self._story)
 
     def _needs_own_role(self) -> bool:
         """The operator asks for a role only if the run stops without it."""

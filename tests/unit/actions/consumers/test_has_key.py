@@ -374,3 +374,12 @@ def test_a_resource_of_an_unknown_type_lacks_its_key_only_if_it_has_lost_a_role(
     roles = [{"principal": "own", "scope": "/keys/data", "role": CRYPTO_SERVICE_USER}]
     inventory = {"consumers": [app.to_json()], "roles": roles if had_role else []}
     assert Azure(app, roles=[], inventory=inventory).cause() is cause
+
+
+def test_a_resource_of_an_unknown_type_counts_if_its_key_is_unread_or_its_identity_is_new():
+    app = replace(DISKS, type="microsoft.synapse/workspaces", identity=KeyIdentity(principal="own"))
+    assert Azure(app, roles=[], errors={"versions": FORBIDDEN}).cause() is Cause.NO_ROLE
+    renewed = replace(app, principals=("new",), identity=KeyIdentity(principal="new"))
+    roles = [{"principal": "own", "scope": "/keys/data", "role": CRYPTO_SERVICE_USER}]
+    inventory = {"consumers": [app.to_json()], "roles": roles}
+    assert Azure(renewed, inventory=inventory).cause() is not Cause.MENTION
