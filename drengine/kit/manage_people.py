@@ -116,11 +116,15 @@ def pending_join_requests(kit: Kit) -> list[JoinRequest]:
     people = kit.content.people
     since_ms = kit.home.clock().now_ms() - _REQUEST_DAYS * DAY_MS
     pending: list[JoinRequest] = []
-    for request in sorted(join_requests(kit), key=lambda request: (request.at_ms, request.name)):
+    # Of two requests in the same millisecond, the admitted one withdraws nothing.
+    for request in sorted(
+        join_requests(kit),
+        key=lambda request: (request.at_ms, not changes.is_admitted(people, request), request.name),
+    ):
         owner_and_key = people.register.owner_of(request.key.keyid)
         if changes.is_admitted(people, request):
             pending = [earlier for earlier in pending if not _withdraws(request, earlier)]
-        elif request.at_ms >= since_ms:
+        elif request.at_ms >= since_ms and not changes.is_handed_over(people, request):
             is_retired = owner_and_key is not None and has_end(owner_and_key[1])
             if not is_retired:
                 pending.append(request)
@@ -287,9 +291,8 @@ def warn_of_several_shares(content: Content) -> list[str]:
     names = {comparable(holder.name): holder.name for holder in holders}
     counts = Counter(names[comparable(holder.name)] for holder in holders)
     return [
-        f"{name} holds {count} key shares, and {content.domain['required']} open the security"
-        " domain. That weakens the quorum, so no ceremony starts until each share has its own"
-        " custodian"
+        f"{name} holds {count} key shares, which weakens the quorum of"
+        f" {content.domain['required']}; no ceremony starts until a successor has taken one"
         for name, count in counts.items()
         if count > 1
     ]

@@ -22,6 +22,7 @@ from drengine.kit.format.members import (
     JoinRequest,
     enrolment_of,
     is_admitted,
+    is_handed_over,
     read_request,
 )
 from drengine.kit.kit import Kit
@@ -95,7 +96,7 @@ def lapsed_custodians(kit: Kit) -> dict[Enrolment, Lapse]:
         key=lambda request: (request.at_ms, is_admitted(people, request), bool(request.custody)),
     ):
         enrolment = enrolment_of(kit.content, request.name)
-        if enrolment is None or is_ahead(request.at_ms, now_ms):
+        if enrolment is None or is_ahead(request.at_ms, now_ms) or is_handed_over(people, request):
             continue
         if request.lacks_custody or not is_admitted(people, request):
             person = people.find_person(request.name)

@@ -186,10 +186,8 @@ def test_a_second_key_of_one_custodian_is_a_warning_until_a_successor_has_it(sit
     assert "no ceremony starts" in whom_to_call(site)
     assert admitted.document["uncounted_custodians"] == {"ada": "same person"}
     assert not any("are enrolled" in line for line in admitted.document["advice"])
-    by("olga", "people", "--admit", join("ben", *custodian(2))["code"])
-    join("ada", *custodian(1))  # as `people` then advises
-    handed_over = by("olga", "people").document
-    assert handed_over["uncounted_custodians"] == {}
+    handed_over = by("olga", "people", "--admit", join("ben", *custodian(2))["code"]).document
+    assert (handed_over["uncounted_custodians"], handed_over["waiting"]) == ({}, [])
     assert any("2 of 3 custodians are enrolled" in line for line in handed_over["advice"])
 
 

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from drengine.cli.runbooks.search import search_manual
 from drengine.common.installation import manual_pages
+from drengine.estate.access.chain import CauseKind
 
 ROOT = Path(__file__).resolve().parents[2]
 SCAN_RULES = (
@@ -27,3 +29,10 @@ def test_explain_finds_each_rule_of_the_scan(rule, command):
     words = [rule] if "-" in rule else ["scan", rule]
     matches = command("explain", *words, "-o", "json").document["matches"]
     assert {"page": "scan-and-alarm", "title": "Findings of the scan"} in matches
+
+
+@pytest.mark.parametrize("rule", [*SCAN_RULES.split(), *CauseKind])
+def test_explain_shows_the_row_for_an_id_as_the_scan_prints_it(rule):
+    (row,) = search_manual(f"{rule}:contoso--hsm/Microsoft.Sql")
+    assert row.heading == "Findings of the scan"
+    assert f"`{rule}`" in row.text or "| a cause" in row.text

@@ -50,7 +50,6 @@ from drengine.actions.shapes.consumer_facts import AccessRepair
 from drengine.actions.sql.key_access import (
     ALL_KEYS,
     READS,
-    advise_people,
     find_excess_grants,
     list_instances,
     read_consumers,
@@ -71,6 +70,7 @@ from drengine.estate.access.chain import (
     GrantRole,
     Link,
     Repairer,
+    advise_people,
 )
 from drengine.estate.access.diagnose import diagnose
 from drengine.estate.access.occurrence import DueRepair

@@ -218,9 +218,12 @@ def _find_owner_identity(kit: Kit) -> Identity | None:
 def _open_owner_key(person: TerminalPerson, identity: Identity) -> Signer:
     """Open the key with which an owner signs, and say so if it is their earlier one."""
     if identity.key_file != person.require_identity().key_file:
-        notice = "Your new key isn't admitted yet, so you sign with your old key and passphrase"
-        fallback = "If you can't open that key, press Ctrl+C. Other owners must then sign."
-        output.say_wrapped([f"{notice}: {identity.key_file}", fallback], err=True)
+        notice = "Your new key isn't admitted yet, so you sign with your old one"
+        output.say_wrapped([f"{notice}: {identity.key_file}"], err=True)
+        person.question = "Your old passphrase"
+        person.if_forgotten = (
+            f"If you have forgotten it, press Ctrl+C. {publish.IF_OWNERS_HAVE_LEFT}"
+        )
     return person.signer(identity)
 
 
@@ -363,7 +366,8 @@ def _ask_to_admit(
     """
     newest = next(request for request in reversed(requests) if request.name == name)
     as_custodian = " as a custodian" if newest.custody else ""
-    output.say_to_stderr(f"\n{name} wants to join{as_custodian}.")
+    known = " They keep the roles that they have." if kit.content.people.find_person(name) else ""
+    output.say_to_stderr(f"\n{name} wants to join{as_custodian}.{known}")
     question = f"  The code that {name} reads to you (Enter to skip)"
     read_code = _code_reader(requests, name)
     if request := ask(question, lambda code: read_code(code) if code else None, "", is_pasted=True):

@@ -48,11 +48,14 @@ class TerminalPerson:
         passphrase_ref: the value of `--passphrase`.
         keeps_asking: never give up on a wrong passphrase. A run gives up after three tries,
             because it can continue without the key.
+        question, if_forgotten: the prompt for the passphrase, and the hint after a wrong one.
     """
 
     home: Home
     passphrase_ref: str | None
     keeps_asking: bool = False
+    question: str = "Your passphrase"
+    if_forgotten: str = _IF_FORGOTTEN
     _passphrase: Secret | None = None
     _open_keys: dict[Path, PrivateKey] = field(default_factory=dict, repr=False)
 
@@ -70,7 +73,7 @@ class TerminalPerson:
         elif is_new:
             self._passphrase = repeat_until_valid(self._choose_passphrase, InputError)
         else:
-            self._passphrase = self.ask_secret("Your passphrase")
+            self._passphrase = self.ask_secret(self.question)
         return self._passphrase
 
     def forget_passphrase(self) -> None:
@@ -167,7 +170,7 @@ class TerminalPerson:
                     raise
                 if tries == _TRIES and not self.keeps_asking:
                     raise
-                error.hint = _IF_FORGOTTEN if self.keeps_asking else ""
+                error.hint = self.if_forgotten if self.keeps_asking else ""
                 show_mistake(error)
                 self.forget_passphrase()
 

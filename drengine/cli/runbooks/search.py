@@ -11,7 +11,9 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from drengine.common.installation import manual_pages
+from drengine.estate.access.chain import CauseKind
 
+_SCAN_RULES: Final = "Findings of the scan"
 _MAX_WORDS: Final = 80
 _MAX_RESULTS: Final = 3
 _SCREEN_CHARACTERS: Final = 1500
@@ -45,6 +47,8 @@ class Passage(NamedTuple):
 
 def search_manual(query: str) -> list[Passage]:
     """Return the best passages, the best first and one per section; none if nothing is close."""
+    if rows := _find_scan_rule(query):
+        return rows
     query = _SIGN_IN_CODE.sub(r"AADSTS \g<0>", query)
     words = _WORD.findall(query.lower())[:_MAX_WORDS]
     keywords = {word for word in words if not _COMMON_WORD.fullmatch(word)}
@@ -72,6 +76,17 @@ def search_manual(query: str) -> list[Passage]:
     for passage in sorted(candidates, key=score, reverse=True):
         best_by_section.setdefault((passage.page, passage.heading), passage)
     return list(best_by_section.values())[:_MAX_RESULTS]
+
+
+def _find_scan_rule(query: str) -> list[Passage]:
+    """Return the row that explains the id of a scan's finding, `RULE:SUBJECT`, or its rule."""
+    rule, colon, _ = query.strip().lower().partition(":")
+    if " " in rule or not (colon or "-" in rule):
+        return []  # an ordinary word, such as "expiry", has better matches in other pages
+    cell = "a cause" if rule in {*CauseKind} else f"`{rule}`"
+    in_first_column = re.compile(rf"^\| [^|]*{re.escape(cell)}", re.MULTILINE)
+    passages = (passage for passage in _read_passages() if passage.heading == _SCAN_RULES)
+    return [passage for passage in passages if in_first_column.search(passage.text)]
 
 
 def _quotes_message(heading: str, message: str) -> bool:

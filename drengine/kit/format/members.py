@@ -180,6 +180,15 @@ def is_admitted(people: People, request: JoinRequest) -> bool:
     return enrolment is not None and enrolment.key == request.custody.enrolment.key
 
 
+def is_handed_over(people: People, request: JoinRequest) -> bool:
+    """Return whether another custodian has enrolled a request's certificate since the request."""
+    if request.custody is None:
+        return False
+    enrolment = custodians(people).get(request.custody.enrolment.x5t_256)
+    is_others = enrolment and comparable(enrolment.name) != comparable(request.name)
+    return bool(enrolment and is_others and enrolment.at_ms >= request.at_ms)
+
+
 def admit(people: People, request: JoinRequest, now_ms: int) -> People:
     """Return the people with a request's keys, accounts and contact, but without its roles.
 

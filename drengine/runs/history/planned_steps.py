@@ -9,7 +9,8 @@ from typing import NamedTuple
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId, root_of
 from drengine.common.unexpected import tolerate_unreadable
-from drengine.engine.journal.store import JournalStore, RunRow
+from drengine.engine.journal.chain import RunRow
+from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import RunState
 from drengine.evidence.facts.planned import outline_of
 from drengine.host.runbooks.library import Library, catalogue
