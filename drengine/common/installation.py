@@ -168,11 +168,11 @@ def _shipped_path(name: str) -> Path:
     )
 
 
-def files_sha256(folder: Path | None = None) -> str:
+def files_sha256(folder: Path | None = None, *, without: str = "") -> str:
     """Return the SHA-256 over name and digest of each code, template and text file in a folder.
 
     The folder defaults to the package. Only files with one of `_SUFFIXES` count, so bytecode
-    doesn't.
+    doesn't. `without` names a subfolder to leave out.
     """
     root = folder or _PACKAGE
     names = [
@@ -182,7 +182,7 @@ def files_sha256(folder: Path | None = None) -> str:
         if name[name.rfind(".") :] in _SUFFIXES
     ]
     listing = hashlib.sha256()
-    for name in sorted(names):
+    for name in sorted(name for name in names if name.partition("/")[0] != without):
         digest = hashlib.sha256((root / name).read_bytes()).hexdigest()
         listing.update(f"{digest}  {name}\n".encode())
     return listing.hexdigest()
@@ -200,7 +200,8 @@ def build_name() -> str:
 @cache
 def _build() -> str:
     """Return 12 hex digits of a digest of the package's files and the templates."""
-    parts = (files_sha256(), files_sha256(template_folder()))
+    # Only a wheel has `_shipped`, and it is the same build as its checkout.
+    parts = (files_sha256(without="_shipped"), files_sha256(template_folder()))
     return hashlib.sha256("".join(parts).encode()).hexdigest()[:12]
 
 

@@ -40,6 +40,14 @@ def test_the_hash_of_the_installed_files_covers_the_whole_package():
     assert files_sha256() == files_sha256(PACKAGE)
 
 
+def test_a_wheel_is_the_same_build_as_its_checkout(tmp_path):
+    (tmp_path / "code.py").write_text("")
+    as_checkout = files_sha256(tmp_path)
+    (tmp_path / "_shipped").mkdir()
+    (tmp_path / "_shipped" / "page.md").write_text("")
+    assert files_sha256(tmp_path, without="_shipped") == as_checkout != files_sha256(tmp_path)
+
+
 def test_every_preloaded_module_exists():
     """A run ignores a name that it can't import, and is only slower."""
     assert [name for name in _PRELOAD if find_spec(name) is None] == []

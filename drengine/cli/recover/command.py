@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 from click.core import ParameterSource
@@ -285,9 +285,10 @@ def recover_command(
                 problem = f"the kit's HSM works, but {outage.problem}; nothing was changed"
                 raise GuardError(problem, hint=str(outage.recover_command()))
             planner.outages.stop_news()
-    # That HSM may have a kit of its own.
+    # That HSM may have a kit of its own. Only this context knows which options were given.
     context = click.get_current_context()
-    return int(context.invoke(recover_command, **{**context.params, "hsm": outage.store.name}))
+    callback = cast("Callable[..., int]", recover_command.callback)
+    return callback(**{**context.params, "hsm": outage.store.name})
 
 
 def _create_report(planner: TerminalPlanner, request: RecoverRequest, vault: str) -> OutageReport:
@@ -299,7 +300,8 @@ def _create_report(planner: TerminalPlanner, request: RecoverRequest, vault: str
     sign_in = planner.sign_in
     auth = ["--auth", sign_in.kind] if planner.has_auth and sign_in.kind else []
     run_class = [] if request.run_class is RunClass.INCIDENT else ["--class", request.run_class]
-    hsm = named_hsm(request)[0]
+    has_turned_to_it = request.hsm != click.get_current_context().params["hsm"]
+    hsm = "" if has_turned_to_it and not request.kit else named_hsm(request)[0]
     watch = create_watch(planner.home, sign_in, request.kit, hsm, vault, request.inputs)
     return OutageReport(watch, auth, run_class, is_text=planner.is_text)
 

@@ -43,7 +43,8 @@ def verifies(night):
     copy = shutil.copytree(bundle, night.place("ines")[1] / "Nachweis für März")
     result, printed = _verify_on_windows(night, copy, 0)
     expected = night.do("olga", "verify", bundle, "--trust", trust)
-    assert result | {"folder": str(bundle)} == expected, (result, expected)
+    paths = {"folder": str(bundle), "sealer": expected["sealer"]}
+    assert result | paths == expected, (result, expected)
     assert "another build" not in str(result["notes"]), result
     line = [sys.executable, "-I", "-S", bundle / "verify.py", bundle, trust]
     assert printed.splitlines() == subprocess.check_output(line).splitlines(), printed

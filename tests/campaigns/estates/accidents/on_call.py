@@ -28,6 +28,7 @@ _REFUSED = re.compile("firewall refuses this machine|Client address")
 _CAUSE_COMES_FIRST = "Remove that cause first"
 _OPENS_TO_ALL = "--default-action Allow"
 _MAY_NEED_REPEATING = "a new role can take ten minutes"
+_STEP_FAILED = 4
 _PATIENCE_MS = 2 * MINUTE_MS
 _LONGEST_STANDSTILL_MS = 90 * MINUTE_MS
 _LONGEST_RESEEDING_MS = 300 * MINUTE_MS
@@ -59,11 +60,13 @@ class AccidentOperator(Operator):
 
     def _attend(self) -> None:
         terminal, room, journal = self.terminal, self._room, self.journal
-        began_ms = room.clock.now_ms()
+        began_ms, has_repaired = room.clock.now_ms(), False
         while True:
             room.await_turn(terminal)
             requests = journal.requests()
             if not terminal.is_running:
+                # A step may have run out of time while the teams were removing its cause.
+                self._is_worth_repeating |= has_repaired and terminal.code == _STEP_FAILED
                 return
             standstill_ms = room.clock.now_ms() - max(journal.newest_ms, began_ms)
             is_broken = self._azure.read_broken_links()
@@ -75,7 +78,7 @@ class AccidentOperator(Operator):
                 terminal.proceed()  # it is between two runs
             else:
                 if standstill_ms >= _PATIENCE_MS:
-                    self._pass_on_tasks()
+                    has_repaired |= self._pass_on_tasks()
                 # Polls cost most of a seed's time, so there are fewer of them in a long wait.
                 self._azure.wait(minutes=standstill_ms // (4 * MINUTE_MS))
                 room.pass_time(terminal, longest_ms=_PATIENCE_MS)
