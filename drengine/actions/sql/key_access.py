@@ -280,12 +280,12 @@ def _describe_barrier(
     if reading.is_shut_out and reading.roles.unread:
         text = f"keys and roles were not read: {reading.roles.unread.text}"
         return _warning(text, "The run can change them only once it reaches the HSM.")
-    text = f"this account lacks {name_roles(missing)}"
-    if grants:
-        advice = "The run grants that temporarily, which can take ten minutes to work."
+    if grants:  # the gate lists these roles among its changes
+        advice = "The run grants them temporarily, which can take ten minutes to work."
         if any(key.unread for key in reading.keys):
             advice += " Afterwards, a Crypto User of all keys must take the new inventory."
-        return _warning(text, advice, by_run=True)
+        return _warning("this account lacks key roles", advice, by_run=True)
+    text = f"this account lacks {name_roles(missing)}"
     return _warning(text, f"HSM administrator: {assign_command(reading.key_store_name, missing)}")
 
 

@@ -38,7 +38,7 @@ _DATABASES = re.compile(
     r"(\d+) of (\d+) (managed instance|SQL) databases? online(?:, without ([^.]*))?"
 )
 _HEADLINE = re.compile(r"INCIDENT LAB (partly recovered|not recovered|recovered)\b")
-_UNCONFIRMED = r"(?i:unconfirmed|not confirmed|nothing confirms)"
+_UNCONFIRMED = r"(?i:unconfirmed|not confirmed|nothing confirms|may be the wrong)"
 
 
 @dataclass(frozen=True, slots=True)

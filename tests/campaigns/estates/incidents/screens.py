@@ -48,8 +48,9 @@ _INTERNAL_ERROR = re.compile(
     rf"|\b(?:{'|'.join(_EXCEPTIONS)})\b"
 )
 _MOST_ROWS, _COLUMNS = 30, 100
+_REPEATED = "Repeated from above:"
 _STYLE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
-_HEADLINE = re.compile(r" *(INCIDENT|DRILL|TABLETOP|REHEARSAL)\b")
+_HEADLINE = re.compile(r" *(INCIDENT|PLANNED CHANGE|DRILL|TABLETOP|REHEARSAL)\b")
 _VERDICT = re.compile(r"(?m)^ *INCIDENT +LAB +(?:partly |not )?recovered\b")
 _PROGRESS = re.compile(r"(?m)^ *INCIDENT +LAB +[+\d]+:\d\d.*$")
 _DECISION = re.compile(
@@ -75,6 +76,9 @@ def internal_errors(title: str, screen: str, code: int | None) -> Iterator[str]:
 def long_decisions(title: str, printed: str) -> Iterator[str]:
     """No decision or approval takes more than 30 rows of 100 columns, with its question.
 
+    No risk may be left out, so a screen that has too many may grow. It must then end with its main
+    warnings again.
+
     `printed` is what a command has printed since the last answer, and ends with the question.
     """
     lines = _STYLE.sub("", printed).splitlines()
@@ -82,7 +86,7 @@ def long_decisions(title: str, printed: str) -> Iterator[str]:
         return
     start = max((at for at, line in enumerate(lines) if _HEADLINE.match(line)), default=0)
     rows = sum(max(math.ceil(len(line.rstrip()) / _COLUMNS), 1) for line in lines[start:])
-    if rows > _MOST_ROWS:
+    if rows > _MOST_ROWS and _REPEATED not in lines[start:]:
         yield f"{title} shows a decision of {rows} rows: {lines[start].strip()}"
 
 

@@ -96,8 +96,9 @@ def test_a_warning_needs_something_in_the_story_that_explains_it(module, story, 
         ("row\n" * 27 + "x" * 101 + "\n", "Approve as database-owner? [y/N] ", 1),
         ("row\n" * 29, "Type approve, reject or details: ", 1),
         ("row\n" * 50, "Passphrase: ", 0),
+        ("row\n" * 29 + "Repeated from above:\nDeadline\n", "Start option 1? [y/N]: ", 0),
     ],
-    ids=["30 rows", "31 rows", "a wrapped row", "without a kit", "no decision"],
+    ids=["30 rows", "31 rows", "a wrapped row", "without a kit", "no decision", "repeated"],
 )
 def test_a_decision_of_more_than_thirty_rows_is_a_fault(body, question, faults):
     printed = "earlier\n" * 40 + f" INCIDENT  LAB  hsm is lost\n{body}{question}"
