@@ -122,7 +122,8 @@ def test_each_needed_person_is_named_once_if_they_gave_a_contact(monkeypatch):
     [(1, "so too few are enrolled"), (2, "no spare if one can't be reached"), (3, "are enough")],
 )
 def test_advice_says_whether_a_custodian_is_spare(monkeypatch, enrolled, ending):
-    monkeypatch.setattr(manage_people.changes, "share_holders", lambda *_: [None] * enrolled)
+    holders = [SimpleNamespace(name=name) for name in ("ada", "ben", "carl")[:enrolled]]
+    monkeypatch.setattr(manage_people.changes, "share_holders", lambda *_: holders)
     content = kits.first_content(domain={"custodians": [None] * 4, "required": 2})
     (line,) = (line for line in manage_people.safety_advice(content) if "custodians are" in line)
     assert line.endswith(ending)

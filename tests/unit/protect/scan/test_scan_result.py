@@ -181,7 +181,7 @@ def test_the_keys_of_a_replaced_hsm_and_secrets_are_not_needed():
 def test_three_hundred_stores_fit_thirty_rows_with_the_broken_one_first():
     readings = [
         with_resource(
-            replace(healthy_vault(), hsm_name=f"kv-{number}", host=f"kv-{number}"),
+            replace(healthy_vault(), key_store_name=f"kv-{number}", host=f"kv-{number}"),
             id=f"{GROUP}/{number}",
         )
         for number in range(300)

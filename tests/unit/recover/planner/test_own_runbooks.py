@@ -98,7 +98,7 @@ def test_a_way_has_the_time_and_the_people_of_the_signed_runbook(signed):
     assert time_to_key(REBUILD, USUAL, runbooks).takes_ms == time_to_key(REBUILD).takes_ms + 300_000
     situation = Mock(kit=None, runbooks=runbooks, consumers=(), switches_consumers=False)
     situation.proposal.given = {}
-    assert "2 people as dba" in people_for(situation, RecoveryOption(REBUILD, ""))
+    assert "dba (2 people)" in people_for(situation, RecoveryOption(REBUILD, ""))
     assert "dba" in known_roles(gates_of(kit))
 
 
