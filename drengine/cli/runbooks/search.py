@@ -81,12 +81,17 @@ def search_manual(query: str) -> list[Passage]:
 def _find_scan_rule(query: str) -> list[Passage]:
     """Return the row that explains the id of a scan's finding, `RULE:SUBJECT`, or its rule."""
     rule, colon, _ = query.strip().lower().partition(":")
-    if " " in rule or not (colon or "-" in rule):
+    if not (colon or "-" in rule):
         return []  # an ordinary word, such as "expiry", has better matches in other pages
-    cell = "a cause" if rule in {*CauseKind} else f"`{rule}`"
-    in_first_column = re.compile(rf"^\| [^|]*{re.escape(cell)}", re.MULTILINE)
+    listed = CauseKind.NO_ROLE if rule in {*CauseKind} else rule  # all causes share one row
     passages = (passage for passage in _read_passages() if passage.heading == _SCAN_RULES)
-    return [passage for passage in passages if in_first_column.search(passage.text)]
+    return [passage for passage in passages if listed in _list_row_names(passage)]
+
+
+def _list_row_names(passage: Passage) -> list[str]:
+    """Return the names in the first column of a table's row; none for any other passage."""
+    _, *cells = passage.text.splitlines()[-1].split("|")
+    return cells[0].split("`")[1::2] if cells else []
 
 
 def _quotes_message(heading: str, message: str) -> bool:

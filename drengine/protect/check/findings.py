@@ -37,6 +37,7 @@ from drengine.host.sign_in import SignIn
 from drengine.kit.format.chain import SIGN_IT, find_by_words, why_words_outdated
 from drengine.kit.format.config import names_secret
 from drengine.kit.format.hsm_succession import ProductionHsm
+from drengine.kit.format.members import share_holders
 from drengine.kit.kit import Kit
 from drengine.kit.local_copy import version_name
 from drengine.kit.lock import REWRITE_LOCK
@@ -93,7 +94,9 @@ def with_kit_remedy(kit: Kit, todo: CheckFinding, subject: str = "") -> CheckFin
     lapsed = lapsed_custodians(kit)
     if todo.stops and subject and Lapse.UNVERIFIED in lapsed.values():  # their keys may still work
         todo = replace(todo, message=f"no quorum is confirmed: {subject}")
-    if warn_of_several_shares(kit.content) and (todo.stops or subject.startswith(SAME_PERSON)):
+    holders = share_holders(kit.content.people, kit.content.domain)
+    is_second_share = any(subject == f"{SAME_PERSON} {holder.name}" for holder in holders)
+    if is_second_share or (todo.stops and warn_of_several_shares(kit.content)):
         advice = f"A successor takes one key, runs '{_JOIN}', and is admitted: drengine people"
     elif todo.stops:
         advice = f"Each custodian runs '{_JOIN}'; an owner admits new ones: drengine people"

@@ -8,7 +8,7 @@ import pytest
 from support.access_readings import healthy, role, with_firewall
 from support.fake_reads import context
 
-from drengine.actions.access import admission
+from drengine.actions.access import private_access
 from drengine.common.errors import Waiting
 from drengine.estate.access.reading import RolesRead
 from drengine.estate.consumers.key_validation import KeyValidation
@@ -25,11 +25,11 @@ MEMBER = {
 @pytest.fixture
 def admit(monkeypatch):
     async def run(code, hsm=PRIVATE, roles=()):
-        monkeypatch.setattr(admission, "read_roles", AsyncMock(return_value=RolesRead(roles)))
+        monkeypatch.setattr(private_access, "read_roles", AsyncMock(return_value=RolesRead(roles)))
         sql = SimpleNamespace(validate_key=AsyncMock(return_value=KeyValidation(code)))
         plan = {"deleted": {"name": "target"}, "groups": [{"members": [MEMBER]}]}
         cloud = SimpleNamespace(sql=sql, hsm=lambda _: None)
-        await admission.require_private_access(
+        await private_access.require_private_access(
             context(cloud, plan=plan, inputs={"inventory": None}), hsm
         )
         return sql.validate_key.await_count
