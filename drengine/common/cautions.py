@@ -120,6 +120,11 @@ class Caution:
         return bool(reader & usual & self.audience)
 
 
+UNVERIFIED_APPROVERS: Final = Caution(
+    Cause.UNSIGNED_APPROVALS, "Approvers' identities aren't verified."
+)
+
+
 def select_cautions(
     cautions: Iterable[Caution], reader: Audience, *, covered: Collection[Cause] = ()
 ) -> list[Caution]:

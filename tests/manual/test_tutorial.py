@@ -240,7 +240,7 @@ def test_one_person_recovers_without_a_kit_in_five_commands_despite_a_kill(reade
     assert report in screen
     assert "No earlier inventory" in screen
     assert "accept_missing=inventory-" in screen
-    for notice in ("outages", "Bicep pipelines", "Without a kit, approvals"):
+    for notice in ("outages", "Bicep pipelines", "Approvers' identities"):
         assert " ".join((screens + screen).split()).count(notice) == 1, notice
     assert_nothing_is_lost(reader, "recovered")
 

@@ -109,8 +109,8 @@ def approve_command(*, valid: str, **params: Any) -> int:
     """Show what waits for your approval, ask you, and send your signed answer.
 
     The approval applies to the facts of the request: drengine reads them again before it acts,
-    and asks again if they have changed. At a terminal, the command offers to keep waiting until
-    the incident ends. You confirm each request, and type your passphrase once.
+    and asks again if they have changed. At a terminal, the command offers to keep waiting for
+    further requests. You confirm each one, and type your passphrase once.
 
     \b
       drengine approve                # what waits for you in the kit

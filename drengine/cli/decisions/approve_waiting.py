@@ -631,7 +631,7 @@ def _offer_to_wait(session: _ApproverSession) -> str:
     if not run:
         return ""
     discard_input()
-    question = "Keep waiting here for further requests, until the incident ends? [Y/n]"
+    question = "Keep waiting here for further requests? [Y/n]"
     try:
         typed = _prompt_for_line(question, timeout_ms=_OFFER_TIMEOUT_MS)
     except (NoAnswerError, click.Abort):

@@ -15,7 +15,7 @@ from drengine.cli.recover.options_screen import OptionColumn, OptionsScreen
 from drengine.cli.recover.show_origins import describe_origins, find_restoring_part
 from drengine.cli.runs.write_plan import estimate_key_back, plan_cautions
 from drengine.common.azure_ids import region_key
-from drengine.common.cautions import Audience, Cause, Caution, select_cautions
+from drengine.common.cautions import UNVERIFIED_APPROVERS, Audience, Cause, Caution, select_cautions
 from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms, minutes
 from drengine.driver.gate_overview import creates_open_hsm
@@ -227,7 +227,7 @@ def list_cautions(
 def list_signature_cautions(situation: RecoverySituation) -> Iterator[Caution]:
     """Yield what a run with gates can't verify, unless it gets a trust folder."""
     if situation.kit is None:
-        yield Caution(Cause.UNSIGNED_APPROVALS, "Without a kit, approvals are unsigned.")
+        yield UNVERIFIED_APPROVERS
     elif needs_second_person(situation, situation.chosen):
         text = "Approval needs a second team member (this machine has no operator's signing key)."
         yield Caution(Cause.UNVERIFIED_OPERATOR, text)

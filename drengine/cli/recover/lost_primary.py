@@ -15,7 +15,7 @@ from drengine.cli.recover.vault import drive_and_record
 from drengine.cli.runs.write_plan import ask_incident_time, plan_cautions, save_plan, write_plan
 from drengine.cli.terminal import Terminal
 from drengine.common.canonical_json import Json
-from drengine.common.cautions import Audience, Cause, Caution, select_cautions
+from drengine.common.cautions import UNVERIFIED_APPROVERS, Audience, select_cautions
 from drengine.common.errors import GuardError, InputError, Locked
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
@@ -149,8 +149,7 @@ def _offer_failover(
         output.say_lines(current_layout().labels(rows, label_width=LABEL_WIDTH))
         cautions = list(plan_cautions(planned, home.clock().now_ms()))
         if operator.asks_gates:
-            unsigned = "Without a kit, approvals are unsigned."
-            cautions.append(Caution(Cause.UNSIGNED_APPROVALS, unsigned))
+            cautions.append(UNVERIFIED_APPROVERS)
             skip_unsigned_warning(reporter)
         if not operator.verbose:
             cautions = select_cautions(cautions, Audience.OPERATOR)

@@ -80,7 +80,7 @@ def render_loss(situation: RecoverySituation, layout: Layout) -> list[str]:
     banner = output.banner(str(situation.run_class), lab=situation.azure.where.lab)
     diagnosis = f"{lost.name} {lost.state}"
     if situation.is_region_lost and lost.listed and lost.is_unresponsive:
-        diagnosis = f"{lost.name} is declared lost, with {lost.listed.location}"
+        diagnosis = f"{lost.name} and {lost.listed.location} are declared lost"
     if situation.is_repair and not (lost.namesake or lost.lost_region):
         diagnosis = describe_outage(situation.azure, lost.name) or diagnosis
     source = proposal.sources.get("incident_at", "your input")

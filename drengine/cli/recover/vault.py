@@ -16,7 +16,14 @@ from drengine.cli.recover.operator import TerminalOperator
 from drengine.cli.recover.options_screen import OptionColumn, OptionsScreen, render_options
 from drengine.cli.runs.write_plan import estimate_key_back, plan_cautions, save_plan, write_plan
 from drengine.cli.terminal import Terminal
-from drengine.common.cautions import LEAVE_INSTANCES, Audience, Cause, Caution, select_cautions
+from drengine.common.cautions import (
+    LEAVE_INSTANCES,
+    UNVERIFIED_APPROVERS,
+    Audience,
+    Cause,
+    Caution,
+    select_cautions,
+)
 from drengine.common.errors import GuardError
 from drengine.common.ids import RunId
 from drengine.common.json_values import texts
@@ -199,7 +206,7 @@ def _describe_repair(
     if vault.gaps:
         cautions.append(Caution(Cause.UNCHECKED_SCOPE, INCOMPLETE_SEARCH))
     if operator.asks_gates:
-        cautions.append(Caution(Cause.UNSIGNED_APPROVALS, "Without a kit, approvals are unsigned."))
+        cautions.append(UNVERIFIED_APPROVERS)
     has_databases = any(
         kind_of(chain.consumer.type).has_databases for chain in vault.diagnosis.affected
     )

@@ -192,7 +192,7 @@ def test_every_option_shows_what_is_always_shown(incident, option):
     parts = [
         *required.values(),
         *("<no class>", "<refused>", "<failed>", "<edited>", "<stranger>", "left-out"),
-        *("Our own step", "In Azure", "more consumers", "approvals are unsigned"),
+        *("Our own step", "In Azure", "more consumers", "identities aren't verified"),
         *("Don't restart, scale or fail over", "pipelines"),
     ]
     screen = screen_text(render(situation, planned))
