@@ -45,7 +45,10 @@ def test_the_first_screen_answers_a_manager_and_the_folder_verifies(browser, tmp
             assert re.fullmatch(answer, element.text, re.DOTALL)
             assert (right <= width, bottom <= height) == (True, True), (name, width)
     text = browser.find_element("tag name", "body").text
-    assert not re.search(r"[0-9a-f]{8}-[0-9a-f]{4}-", text.partition("What is open")[0])
+    # An accepted risk may concern a principal that has no name, only an id.
+    risks = browser.find_element("id", "record-risks").text
+    for_managers = text.partition("What is open")[0].replace(risks, "")
+    assert re.findall(r"[0-9a-f]{8}-[0-9a-f]{4}-", for_managers) == []
     assert faults_of(browser, "incident") == []
 
     links = [link.get_attribute("href") for link in browser.find_elements("tag name", "a")]
