@@ -65,6 +65,7 @@ class TenantOutage:
         group: as its secondary sees it.
         is_elsewhere: it concerns no consumer or group of the store that a kit or an option names.
         healing: the id of each consumer that no run can help -> how it comes back.
+        is_confirmed: False if only inaccessible databases suggest that the key is missing.
     """
 
     kind: OutageKind
@@ -75,6 +76,7 @@ class TenantOutage:
     group: FailoverGroup | None = None
     is_elsewhere: bool = False
     healing: Mapping[str, str] = field(default_factory=dict)
+    is_confirmed: bool = True
 
     @property
     def is_healing(self) -> bool:
@@ -107,7 +109,8 @@ class TenantOutage:
         place = f" in {self.store}" if self.store.name else ""
         if self.is_healing:
             return f"Azure still reports {names} as inaccessible, but no link to the key is broken"
-        text = f"{names} can't use {'its' if len(self.consumers) == 1 else 'their'} key{place}"
+        verb = "can't" if self.is_confirmed else "may be unable to"
+        text = f"{names} {verb} use {'its' if len(self.consumers) == 1 else 'their'} key{place}"
         if down := sum(self.inaccessible.values()):
             text += f", and {format_count(down, 'database is', 'databases are')} inaccessible"
         return text
@@ -142,7 +145,8 @@ def list_outages(tenant: TenantReading, revoked: Collection[str] = ()) -> list[T
 def _list_store_outages(tenant: TenantReading, revoked: Collection[str]) -> Iterator[TenantOutage]:
     affected = _find_affected(tenant)
     silent = {name_of(store): store for store in tenant.stores if _is_silent(store)}
-    chains = (chain for store in tenant.stores for chain in store.diagnosis.affected)
+    chains = [chain for store in tenant.stores for chain in store.diagnosis.affected]
+    confirmed = {chain.consumer.id for chain in chains if chain.is_known_to_lack_key}
     healing = {chain.consumer.id: chain.healing_advice for chain in chains if chain.healing_advice}
     for name in dict.fromkeys([*affected, *silent]):
         kind, databases = OutageKind.NO_KEY, affected.get(name, {})
@@ -157,6 +161,8 @@ def _list_store_outages(tenant: TenantReading, revoked: Collection[str]) -> Iter
         if consumers:
             inaccessible = {consumer.id: databases[consumer.id] for consumer in consumers}
             outage = TenantOutage(kind, name, consumers, inaccessible, healing=healing)
+            if kind is OutageKind.NO_KEY and confirmed.isdisjoint(inaccessible):
+                outage = replace(outage, is_confirmed=False)
             yield replace(outage, deadline_ms=_find_deadline_ms(tenant, outage))
 
 

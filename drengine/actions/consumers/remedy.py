@@ -37,6 +37,7 @@ from drengine.estate.consumers.kinds import (
     SQL_SERVER,
     KeyUse,
     Switch,
+    is_mention,
     kind_of,
     lacks_hsm_in_region,
     uses_shared_identity,
@@ -140,6 +141,8 @@ def _remedy_for_cause(
     if state.cause is Cause.KEY_NOT_PROVED and key:
         return Remedy("check that the key version exists and is enabled", list_versions)
     lacks_role = state.cause in (Cause.NO_ROLE, Cause.ROLE_NOT_PROVED)
+    if lacks_role and is_mention(consumer) and not state.lacks_role:
+        return Remedy("check whether it uses the key, and assign it a role only if it does", show)
     if lacks_role and uses_shared_identity(consumer):
         grant = command(
             "az keyvault role assignment create --hsm-name {} --scope {} --role {} --assignee {}",

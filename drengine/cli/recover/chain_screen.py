@@ -51,7 +51,7 @@ def describe_outage(azure: Diagnosed, hsm: str) -> str:
     """Return the headline: who can't use a key, and how many databases are down."""
     chains = azure.diagnosis.affected
     names = [chain.consumer.name for chain in chains] or azure.in_doubt
-    verb = "can't" if chains else "may be unable to"
+    verb = "can't" if any(chain.is_known_to_lack_key for chain in chains) else "may be unable to"
     if not names:
         return ""
     if chains and all(chain.healing_advice for chain in chains):

@@ -17,7 +17,7 @@ from drengine.common.text import one_line
 from drengine.estate.recovery.outside_work import PresentState
 from drengine.estate.recovery.rows import abbreviate
 from drengine.evidence.text import clock
-from drengine.present.outages import TenantOutage, list_unread
+from drengine.present.outages import OutageKind, TenantOutage, list_unread
 from drengine.present.reading import TenantReading
 from drengine.present.watch import LIMIT_SECONDS, TenantWatch
 
@@ -138,16 +138,19 @@ class OutageReport:
         # The screens of an HSM's recovery say what becomes of its groups.
         hsms = {store for store in focus.stores if not (store.is_vault or focus.groups)}
         others = [outage for outage in self._list_others() if outage.store not in hsms]
+        urgent = [outage for outage in others if not outage.is_elsewhere]
+        # A command without an outage of its own is about to offer the one that is elsewhere.
+        has_work = self.has_driven or any(map(focus.covers, self.watch.list_outages()))
+        news = others if has_work else urgent
         with self._lock:
             if self._has_concluded or not (focus.stores or focus.groups or focus.busy):
                 return
-            urgent = [outage for outage in others if not outage.is_elsewhere]
             self._display.other_outages = tuple(map(self._describe_with_command, urgent))
             if urgent and self._repeat is None:
                 self._repeat = Timer(_REPEAT_SECONDS, self._read_again)
                 self._repeat.daemon = True
                 self._repeat.start()
-            lines = self._describe_new(others) if self.is_text or self.has_driven else []
+            lines = self._describe_new(news) if self.is_text or self.has_driven else []
             if self.has_driven and self.watch.tenant and not self._has_named_unread:
                 self._has_named_unread = True  # the run may wait for hours before its result
                 lines += self._describe_unread(with_own=False)
@@ -207,6 +210,9 @@ class OutageReport:
         if tenant is None:
             return [one_line(f"? Other outages weren't checked: {self.watch.why_unread}.")]
         known = focus.written_off | {store.name for store in focus.stores if not with_own}
+        for outage in self.watch.list_outages():
+            if outage.kind is OutageKind.SILENT_STORE:  # its own line says so
+                known |= {outage.name, *(consumer.name for consumer in outage.consumers)}
         names = [name for name in list_unread(tenant) if name not in known]
         if not names:
             return []

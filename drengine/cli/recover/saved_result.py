@@ -50,7 +50,8 @@ def with_present(
     states = dict.fromkeys(unconfirmed, (Health.UNKNOWN, "couldn't be read now"))
     for outage in reversed(outages):
         names = (resource.rpartition("/")[2].lower() for resource in outage.resource_ids)
-        states |= dict.fromkeys(names, (Health.DOWN, _STATES[outage.kind]))
+        state = _STATES[outage.kind] if outage.is_confirmed else "has inaccessible databases now"
+        states |= dict.fromkeys(names, (Health.DOWN, state))
     for row in rows if is_after_run else ():
         if row.health is not Health.GOOD:
             states.pop(row.resources[0].lower(), None)

@@ -319,6 +319,17 @@ class AccessChain:
         return any(result.state is LinkState.BROKEN for result in self.links.values())
 
     @property
+    def is_broken_now(self) -> bool:
+        """Whether more than a database's past reason shows a broken link."""
+        broken = (result for result in self.links.values() if result.state is LinkState.BROKEN)
+        return any(not cause.is_past for result in broken for cause in result.causes)
+
+    @property
+    def is_known_to_lack_key(self) -> bool:
+        """Whether more than its databases show that. They can stay inaccessible with the key."""
+        return self.is_broken_now or (self.access.is_down and not self.access.inaccessible)
+
+    @property
     def lacks_key(self) -> bool:
         """Whether a link is broken, or Azure reports it or a database as inaccessible."""
         return self.is_broken or self.access.is_down

@@ -107,7 +107,10 @@ def _judge_instance(reading: AccessReading, access: ConsumerAccess, hsm: KeyStor
         )
         return LinkResult.broken(*faults or [unreachable])
     if report and not _firewall_of(hsm).is_public:
-        causes = changes or [_firewall_cause(reading, hsm)]
+        firewall = _firewall_cause(reading, hsm)
+        if report.is_past:
+            firewall = replace(firewall, problem=f"{firewall.problem} ({report.text})")
+        causes = changes or [firewall]
         return LinkResult.broken(*(replace(cause, is_past=report.is_past) for cause in causes))
     if report and report.is_proof:
         remedy = (

@@ -97,7 +97,7 @@ class KeyState:
         key_version: the version with that problem, even if `key_uri` names none.
         has_inaccessible: whether it has inaccessible databases, whatever the cause is.
         has_no_own_role: only a group can have given its identity the role, and none is known to.
-        lacks_role: its identity is known to have no role, whatever the cause is.
+        lacks_role: its identity is known to need a role and to have none, whatever the cause is.
         remedy: that of the diagnosis, for an unusable key or a lost identity.
     """
 
@@ -224,7 +224,7 @@ def decide_key_state(reading: ConsumerReading, homes: HsmRoster) -> KeyState:
         has_inaccessible=bool(reading.inaccessible),
         has_no_own_role=reading.has_no_own_role,
         remedy=reading.remedy,
-        lacks_role=reading.has_role is False,
+        lacks_role=reading.has_role is False and not reading.is_mention,
     )
 
 

@@ -29,7 +29,6 @@ from drengine.protect.probe.consumer_keys import WatchedConsumer
 from drengine.protect.probe.history import (
     ChainUpdate,
     has_difference,
-    is_broken_now,
     is_only_unreachable,
     list_causes,
     list_removed,
@@ -45,7 +44,7 @@ _JUST_VALIDATED_MS: Final = 3 * MINUTE_MS
 
 def is_validation_due(chain: AccessChain, history: ChainHistory, now_ms: int) -> bool:
     """Return whether to ask a consumer to try its key: every ten minutes, or at once in doubt."""
-    if chain.consumer.type != MANAGED_INSTANCE or chain.access.unread or is_broken_now(chain):
+    if chain.consumer.type != MANAGED_INSTANCE or chain.access.unread or chain.is_broken_now:
         return False
     age_ms = abs(now_ms - history.get("asked_ms", 0))  # the clock may have been set back
     if history.get("why_untested") == NOT_PERMITTED:

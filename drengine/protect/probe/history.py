@@ -30,11 +30,6 @@ def list_causes(chain: AccessChain, links: Sequence[Link]) -> list[AccessCause]:
     return [cause for result in broken for cause in result.causes]
 
 
-def is_broken_now(chain: AccessChain) -> bool:
-    """Return whether more than a database's past reason shows a broken link."""
-    return any(not cause.is_past for cause in list_causes(chain, [*Link]))
-
-
 def has_difference(chain: AccessChain) -> bool:
     """Return whether the HSM's roles or network have broken the chain, or may have."""
     return bool(chain.links[Link.ROLE].causes or chain.links[Link.NETWORK].causes)
@@ -78,8 +73,8 @@ class ChainUpdate:
         self.history["asked_ms"] = self.reading.read_ms
         self.history["why_untested"] = validation.why_untested
         never_passes = self._has_read_key or validation.why_untested == NOT_PERMITTED
-        if is_broken_now(self.chain) or self.chain.access.has_validated() or never_passes:
-            self.history["has_failed"] = is_broken_now(self.chain)
+        if self.chain.is_broken_now or self.chain.access.has_validated() or never_passes:
+            self.history["has_failed"] = self.chain.is_broken_now
 
     def record_ok_links(self) -> None:
         """Record which links were read as ok."""

@@ -256,8 +256,7 @@ def _lacks_key_now(chain: AccessChain) -> bool:
     """An instance's databases don't count: only their dates tell a new outage from an old one."""
     if chain.consumer.type != MANAGED_INSTANCE:
         return chain.lacks_key or is_inaccessible(chain.consumer.state)
-    broken = (link for link in chain.links.values() if link.state is LinkState.BROKEN)
-    return any(not cause.is_past for link in broken for cause in link.causes)
+    return chain.is_broken_now
 
 
 def list_unread_links(chain: AccessChain) -> list[Link]:

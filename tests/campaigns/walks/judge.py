@@ -219,7 +219,14 @@ def _disagreements(look: Look, state: LabState, team: Team) -> Iterator[Fault]:
         named |= {(row["group"], _names_in(row)[0]) for row in answer.outages if row["group"]}
         return {(kind, name) for kind, name in named if name not in team.written_off}
 
-    if difference := list_named(look.scan_json) ^ list_named(look.recover_json):
+    # Only `recover` lets instances validate their key, which can settle what the scan calls unread.
+    settled = {
+        (row["kind"], name)
+        for row in look.recover_json.outages
+        for name in _names_in(row)
+        if not look.scan_json.outages and _has_name(look.scan_json.unread, [row["store"], name])
+    }
+    if difference := list_named(look.scan_json) ^ (list_named(look.recover_json) - settled):
         yield Fault(3, f"scan and recover disagree about {sorted(difference)}")
     for row in look.recover_json.outages:
         if row["elsewhere"] and not _is_elsewhere(_names_in(row), state, team):

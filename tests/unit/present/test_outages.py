@@ -172,3 +172,36 @@ def test_a_result_that_already_shows_the_trouble_keeps_its_counts(health, is_aft
     outages = list_outages(tenant_of(disabled(ONE)))
 
     assert with_present(result, rows, outages, set(), is_after_run=is_after_run) is result
+
+
+@pytest.mark.parametrize(("reading", "is_confirmed"), [(ONE, False), (disabled(ONE), True)])
+def test_an_inaccessible_database_alone_does_not_prove_that_the_key_is_missing(
+    reading, is_confirmed
+):
+    (outage,) = list_outages(tenant_of(reading, databases=[Database("hr", "Inaccessible")]))
+    assert outage.is_confirmed is is_confirmed
+
+
+@pytest.mark.parametrize(("own", "is_named"), [(ONE, False), (disabled(ONE), True)])
+def test_an_outage_is_not_called_elsewhere_by_a_command_that_is_about_to_offer_it(
+    own, is_named, capsys
+):
+    watch = TenantWatch(Mock(), Mock(), Focus(named=frozenset({KV_1})))
+    watch.tenant = tenant_of(own, disabled(TWO))
+    watch.refresh = Mock()
+    report = OutageReport(watch)
+
+    with report.reporting():
+        watch.turn_to(KV_1)
+        report.stop_news()
+
+    assert ("kv2" in capsys.readouterr().err) is is_named
+
+
+def test_the_line_on_what_is_unread_does_not_repeat_a_silent_store():
+    watch = TenantWatch(Mock(), Mock(), Focus())
+    watch.tenant = tenant_of(unanswered(ONE, Barrier.OTHER), unanswered(TWO, Barrier.NETWORK))
+
+    outage, unread = OutageReport(watch).conclude(has_ended=False, may_wait=False).lines
+
+    assert ("kv1" in outage, "kv1" in unread, "kv2" in unread) == (True, False, True)

@@ -60,8 +60,12 @@ class VaultAlarm:
             yield from messages.wrong_alarms(self._hook.events, len(self._azure.read_all_links()))
 
     def expect_all_clear(self) -> Iterator[str]:
-        """Each vault that had an alarm gets one all-clear."""
+        """Each vault that had an alarm gets one all-clear, unless a secondary awaits reseeding."""
         codes = (self._run(), self._run())
+        if self._azure.has_inaccessible_database():
+            if codes != (_ALARM, _ALARM):
+                yield f"a database is still inaccessible, but the scan's alarm exits with {codes}"
+            return
         if any(codes):
             yield f"every consumer has its key, but the scan's alarm exits with {codes}"
         events = self._hook.events

@@ -383,3 +383,17 @@ def test_a_resource_of_an_unknown_type_counts_if_its_key_is_unread_or_its_identi
     roles = [{"principal": "own", "scope": "/keys/data", "role": CRYPTO_SERVICE_USER}]
     inventory = {"consumers": [app.to_json()], "roles": roles}
     assert Azure(renewed, inventory=inventory).cause() is not Cause.MENTION
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"roles": [], "errors": {"versions": FORBIDDEN}},
+        {"roles": [], "keys": [version("1", enabled=False)]},
+        {"errors": {"roles": FORBIDDEN}},
+    ],
+    ids=["its key is unread", "its key is disabled", "the roles are unread"],
+)
+def test_no_remedy_grants_a_role_to_a_resource_that_may_only_name_the_key(facts):
+    app = replace(DISKS, type="microsoft.logic/workflows", identity=KeyIdentity(principal="own"))
+    assert "role assignment create" not in remedy_command(Azure(app, **facts))
