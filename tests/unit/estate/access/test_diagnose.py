@@ -271,3 +271,13 @@ def test_a_stored_reading_gives_the_same_diagnosis(accident):
 def test_behind_a_closed_firewall_an_old_deletion_may_have_been_that_of_the_hsm():
     reading = with_reason(after(Kind.FIREWALL), "AkvKeyDeleted")
     assert kinds(behind(reading, Barrier.FIREWALL)) == {Kind.FIREWALL}
+
+
+def test_a_firewall_that_only_a_past_reason_blames_is_named_with_that_report():
+    reading = with_reason(healthy(), BY_FIREWALL)
+
+    diagnosis = diagnose(reading)
+
+    (cause,), (chain,) = diagnosis.causes, diagnosis.chains
+    assert (cause.kind, cause.is_past, chain.is_known_to_lack_key) == (Kind.FIREWALL, True, False)
+    assert BY_FIREWALL in cause.problem
