@@ -48,6 +48,8 @@ class _VaultStage(AccidentStage):
 
     def _prepare(self) -> None:
         super()._prepare()
+        # A revalidation may later open a database with the same key in the paired vault.
+        self._vaults = {user.name: vault_of(user) for user in self._azure.truth().users}
         if self._alarm:
             self._played.faults += self._alarm.expect_silence()
 
@@ -111,7 +113,8 @@ class _VaultStage(AccidentStage):
                         for user in truth.users
                     )
                     truth = replace(truth, users=tuple(users))
-                yield from _judge_result(result, truth, vault, has_group=has_group)
+                names = {name for name, own in self._vaults.items() if own == vault}
+                yield from _judge_result(result, truth, vault, names, has_group=has_group)
 
     def _explain_warnings(self) -> Collection[str]:
         has_two = len(self._struck_vaults) > 1
@@ -129,12 +132,13 @@ class _VaultStage(AccidentStage):
             self._played.faults += self._watch.expect_silence()
 
 
-def _judge_result(result: str, truth: Truth, vault: str, *, has_group: bool) -> Iterator[str]:
+def _judge_result(
+    result: str, truth: Truth, vault: str, names: set[str], *, has_group: bool
+) -> Iterator[str]:
     """A result counts the vault's consumers, and the databases of their whole failover group.
 
     The plan has no group if an earlier late heal has removed it.
     """
-    names = {user.name for user in truth.users if vault_of(user) == vault}
 
     def of_names() -> Truth:
         return replace(truth, users=tuple(user for user in truth.users if user.name in names))
@@ -142,5 +146,5 @@ def _judge_result(result: str, truth: Truth, vault: str, *, has_group: bool) -> 
     yield from incident_judge.false_headline(result, of_names(), vault)
     yield from incident_judge.false_counts(_DATABASES.sub("", result), of_names(), vault)
     if has_group and names & {PRIMARY, SECONDARY}:
-        names |= {PRIMARY, SECONDARY}
+        names = names | {PRIMARY, SECONDARY}
     yield from incident_judge.false_counts(". ".join(_DATABASES.findall(result)), of_names(), vault)
