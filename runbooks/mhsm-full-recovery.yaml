@@ -784,7 +784,7 @@ inputs:
     default: now
   autoheal_window:
     type: duration
-    description: how long inaccessible databases can still auto-heal (30 minutes today; 8 hours before 2022)
+    description: how long inaccessible databases can still auto-heal
     default: 30m
   rpo_ms:
     type: duration

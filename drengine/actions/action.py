@@ -53,6 +53,7 @@ from drengine.estate.access.occurrence import DueRepair
 from drengine.estate.hsm.lineage import Lineage
 from drengine.estate.recovery.forced_failover import UnreadHistory
 from drengine.estate.recovery.left_hsm import LeftHsm
+from drengine.estate.recovery.lost_regions import LostRegions
 from drengine.estate.recovery.purpose import Purpose
 from drengine.runbook.types.catalogue import NO_NEEDS, ActionSpec, Needs, Parameter
 from drengine.runbook.types.findings import Findings
@@ -206,6 +207,7 @@ class PastRun:
         left_hsm: what it had built, if it is a rebuild that was cancelled.
         cancel_reason: who cancelled it, and why.
         attempt_runs: the ids of the runs in `attempts`, the newest first.
+        lost: the regions that it treated as lost.
     """
 
     state: RunState
@@ -217,6 +219,7 @@ class PastRun:
     left_hsm: LeftHsm | None = None
     cancel_reason: str = ""
     attempt_runs: tuple[str, ...] = ()
+    lost: LostRegions = field(default_factory=LostRegions)
 
 
 def _refuse_past_run(run: str) -> NoReturn:

@@ -6,8 +6,7 @@ A region that doesn't respond is never lost for that reason alone.
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
-from typing import Final, cast
+from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
 from drengine.actions.key_use.key_users import find_users
@@ -93,23 +92,10 @@ async def _find_region(ctx: StepContext, name: str, inventory: Inventory) -> str
     return ""
 
 
-async def read_declared_loss(
-    ctx: StepContext, *, hsm: object, written_off: object, instances: object
-) -> DeclaredLoss:
-    """Return the parameter `declared` of a discovery.
-
-    A runbook that was written for an earlier release passes the declarations themselves: the
-    source `hsm`, the HSM that is `written_off`, and the lost `instances`. They are evaluated here.
-    """
-    if declared := ctx.values.get(DECLARED.name):
-        return cast("DeclaredLoss", declared)
-    values = {
-        "hsm": hsm,
-        "written_off": written_off,
-        "written_off_instances": instances,
-        "inventory": ctx.values.get("inventory"),
-    }
-    return await discover_declared_loss(replace(ctx, values=values))
+def given_loss(ctx: StepContext) -> DeclaredLoss:
+    """Return the parameter `declared` of a discovery. Without it, no region is lost."""
+    declared: DeclaredLoss | None = ctx.values.get(DECLARED.name)
+    return declared or {"region": None, "regions": []}
 
 
 DISCOVERIES: Final = (

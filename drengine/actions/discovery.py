@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 
 from drengine.actions.action import DiscoverySpec, StepContext
-from drengine.actions.declared_loss import read_declared_loss
+from drengine.actions.declared_loss import given_loss
 from drengine.actions.key_use.key_users import find_users
 from drengine.actions.key_use.keys_in_use import list_protectors
 from drengine.actions.lookup.backup_sizes import read_backup_sizes
@@ -198,12 +198,7 @@ async def _discover_unlisted_backup(
             f"there is no container {ctx.inputs['container_url']} ({refusal.message})",
             hint="Correct container_url, then plan again; nothing was sent.",
         ) from None
-    declared = await read_declared_loss(
-        ctx,
-        hsm=ctx.values["source_hsm"],
-        written_off=ctx.values.get("region_lost_with"),
-        instances=ctx.values.get("written_off"),
-    )
+    declared = given_loss(ctx)
     if not await only_hsm_reaches(ctx, refusal, declared["region"] or ""):
         url = str(ctx.inputs["container_url"])
         if refusal.transient and not refusal.hint and not is_secondary(url):

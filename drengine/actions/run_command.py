@@ -8,7 +8,7 @@ command can simply run again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -181,11 +181,7 @@ class RunCommand(Action):
                 )
             outputs = {**outputs, **_parse_declared_outputs(ctx, check_result)}
         names = ctx.values.get("outputs", ())
-        problems = [
-            f"output {name} {_PROBLEM_TEXTS[problem]}"
-            for name in names
-            if (problem := outputs.get(_PROBLEM_OF + name))
-        ]
+        problems = list(_describe_problems(names, outputs))
         missing = [name for name in names if name not in outputs]
         if missing:
             to_set = dict.fromkeys(missing, str) | _outputs_to_set(ctx)
@@ -216,6 +212,13 @@ def _refuse_unfit_values(ctx: StepContext) -> None:
         hint=f"Do the step manually, then:\n{mark_done}\n"
         "For future runs, check the runbook with 'drengine validate'.",
     )
+
+
+def _describe_problems(names: Sequence[str], outputs: Mapping[str, Any]) -> Iterator[str]:
+    """Yield what is wrong with the printed value of each declared output that has a problem."""
+    for name in names:
+        if problem := outputs.get(_PROBLEM_OF + name):
+            yield f"output {name} {_PROBLEM_TEXTS[problem]}"
 
 
 def _describe_success(outputs: JsonObject, *, has_check: bool) -> Finding:

@@ -28,7 +28,7 @@ _TARGET_FACTS: Final = frozenset(
         *("exchange-key", "restore-blob"),
     }
 )
-_GROUP_FACTS: Final = frozenset({"group", "group-roles", "group-keys", "group-state", "roles"})
+_GROUP_FACTS: Final = frozenset({"group-keys", "group-state", "roles"})
 _PLACEHOLDERS: Final[Mapping[str, Json]] = {
     "access": {},
     "certificate": "",

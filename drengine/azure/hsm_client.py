@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -18,6 +17,7 @@ from azure.core.rest import AsyncHttpResponse, HttpRequest
 from drengine.azure.api_versions import is_since
 from drengine.azure.endpoints import host_of
 from drengine.azure.pipeline import Pipeline
+from drengine.common.base64_text import decode_base64url, encode_base64url
 from drengine.common.errors import AzureError, GuardError
 from drengine.common.gather import each
 from drengine.common.times import utc_text
@@ -259,14 +259,14 @@ async def use_key(
         AzureError: the service refused, or its response has no value.
     """
     _refuse_other_hsm(client, kid)
-    body = {"alg": algorithm, "value": to_base64url(value)}
+    body = {"alg": algorithm, "value": encode_base64url(value)}
     if algorithm.endswith("CBC"):  # only random bytes are encrypted, so one IV does for all
-        body["iv"] = to_base64url(bytes(16))
+        body["iv"] = encode_base64url(bytes(16))
     request = HttpRequest("POST", f"{urlsplit(kid).path.rstrip('/')}/{operation}", json=body)
     what = f"asking the HSM for {operation} with {kid}"
     response = await client.pipeline.read(what, lambda: client.send_request(request), by_post=True)
     try:
-        return from_base64url(str(response.json()["value"]))
+        return decode_base64url(str(response.json()["value"]))
     except (ValueError, KeyError, TypeError):
         raise AzureError(f"{what}: the answer carries no value") from None
 
@@ -333,17 +333,3 @@ def parse_key_version(bundle: Mapping[str, Any], *, has_external: bool = True) -
         exportable=bool(attributes.get("exportable")),
         is_managed=bool(bundle.get("managed")),
     )
-
-
-def to_base64url(raw: bytes) -> str:
-    """Return `raw` as base64url without padding."""
-    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
-
-
-def from_base64url(text: str) -> bytes:
-    """Return the bytes of base64url `text`, with or without padding.
-
-    Raises:
-        ValueError: it is not base64url.
-    """
-    return base64.b64decode(text.rstrip("=") + "=" * (-len(text.rstrip("=")) % 4), b"-_", True)

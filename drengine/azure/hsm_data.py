@@ -6,7 +6,6 @@ polling fails.
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
@@ -23,9 +22,10 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
 from drengine.azure import hsm_client
 from drengine.azure.api_versions import is_since
-from drengine.azure.hsm_client import HsmClient, to_base64url
+from drengine.azure.hsm_client import HsmClient
 from drengine.azure.operations import document_of, status_of
 from drengine.azure.pipeline import Pipeline, conflicts_as_transient
+from drengine.common.base64_text import decode_base64, encode_base64, encode_base64url
 from drengine.common.errors import AzureError, InputFileError, UnknownOutcome
 from drengine.common.gather import each
 from drengine.common.secret import Secret
@@ -445,8 +445,8 @@ def parse_transfer_key(doc: Mapping[str, Any]) -> TransferKey:
             key = json.loads(key)
         except RecursionError:
             raise ValueError("the transfer key is nested too deeply to be read") from None
-    certificate = base64.b64decode(key["x5c"][0], validate=True)
-    return TransferKey(certificate, hsm_client.to_base64url(sha256(certificate).digest()))
+    certificate = decode_base64(key["x5c"][0])
+    return TransferKey(certificate, encode_base64url(sha256(certificate).digest()))
 
 
 def storage_body(target: StorageTarget) -> dict[str, Any]:
@@ -551,12 +551,12 @@ def _certificate_jwk(der: bytes) -> dict[str, Any]:
     return {
         "kty": "RSA",
         "key_ops": ["verify", "encrypt", "wrapKey"],
-        "n": to_base64url(_int_to_bytes(numbers.n)),
-        "e": to_base64url(_int_to_bytes(numbers.e)),
-        "x5c": [base64.b64encode(der).decode("ascii")],
+        "n": encode_base64url(_int_to_bytes(numbers.n)),
+        "e": encode_base64url(_int_to_bytes(numbers.e)),
+        "x5c": [encode_base64(der)],
         # The service expects this field. SHA-1 only identifies the certificate; it secures nothing.
-        "x5t": to_base64url(hashlib.sha1(der, usedforsecurity=False).digest()),
-        "x5t#S256": to_base64url(hashlib.sha256(der).digest()),
+        "x5t": encode_base64url(hashlib.sha1(der, usedforsecurity=False).digest()),
+        "x5t#S256": encode_base64url(hashlib.sha256(der).digest()),
         "alg": "RSA-OAEP-256",
     }
 

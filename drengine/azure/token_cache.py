@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import json
 import math
 import time
@@ -12,6 +11,7 @@ from typing import Any, Final, Self, TypeAlias
 
 from azure.core.credentials import AccessToken, AccessTokenInfo, TokenRequestOptions
 
+from drengine.common.base64_text import decode_base64url
 from drengine.common.errors import AzureError
 
 FetchToken: TypeAlias = Callable[[tuple[str, ...], TokenRequestOptions], Awaitable[AccessTokenInfo]]
@@ -116,7 +116,7 @@ def claims_unverified(token: str) -> dict[str, Any]:
     """Return the claims of a JWT without any check; empty if it is not one."""
     parts = token.split(".")
     try:
-        claims = json.loads(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)))
+        claims = json.loads(decode_base64url(parts[1]))
     except (IndexError, ValueError, RecursionError):
         return {}
     return claims if isinstance(claims, dict) else {}

@@ -16,7 +16,7 @@ from drengine.cli.layout import Layout, current_layout
 from drengine.cli.output import apply_style, banner, format_code_reference, remove_style, wrap_line
 from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import RunId
-from drengine.common.text import clock_ms, one_line, shorten, spell_ms
+from drengine.common.text import clock_ms, format_duration, one_line, shorten
 from drengine.engine.state.run import RunState, RunStatus, StepState
 from drengine.estate.recovery.rows import ResourceRow
 from drengine.estate.recovery.unpurged_hsm import unpurged_hsm_lines
@@ -229,7 +229,7 @@ def _rto_text(state: RunState, elapsed_ms: int, ended: RunResult | None) -> str:
     rto_ms = state.first_record["objectives"].get("rto_ms")
     if not rto_ms:
         return ""
-    label = f"RTO {spell_ms(rto_ms)}"
+    label = f"RTO {format_duration(rto_ms)}"
     if ended is None:
         suffix = _missed_label(elapsed_ms, rto_ms)
         if suffix and state.status is RunStatus.FINISHED:
@@ -237,7 +237,7 @@ def _rto_text(state: RunState, elapsed_ms: int, ended: RunResult | None) -> str:
         return f"{label} {_progress_bar(elapsed_ms, rto_ms)}{suffix}"
     if ended.recovery_ms is None:
         return f"{label}: no recovery time"
-    took = spell_ms(ended.recovery_ms)
+    took = format_duration(ended.recovery_ms)
     if ended.is_rto_open:
         return f"{label}: not met when the run ended, because a consumer lacked its key"
     if ended.open_rto:

@@ -11,7 +11,7 @@ from typing import Final
 
 from drengine.azure.request_log import collect_exchanges
 from drengine.cli import output
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 
 _TERMINAL_SECONDS: Final = 1.0
 _LOG_SECONDS: Final = 30.0
@@ -40,7 +40,7 @@ async def _print_count(activity: str, responses: Sized) -> None:
     try:
         while True:
             await asyncio.sleep(_LOG_SECONDS if is_log else _TERMINAL_SECONDS)
-            elapsed = spell_ms(round((time.monotonic() - began) * 1000))
+            elapsed = format_duration(round((time.monotonic() - began) * 1000))
             text = f"● {activity}: {len(responses):,} responses after {elapsed}"
             if is_log:
                 output.say_to_stderr(text)

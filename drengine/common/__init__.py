@@ -6,10 +6,11 @@
     earlier_wordings              the words that signed formats depend on, and their parsers
     text, shell                   text as people save and read it; commands that can be pasted
     canonical_json, json_values   JSON that can be signed; JSON of an unknown type
+    base64_text                   bytes as text
     ids, azure_ids, addresses     the syntax of names, ids and URLs
     clock, times                  the present time; UTC text
     files, system/                bounded reads and atomic writes; what differs on Windows
-    read_once, fast_replace       responses that are shared; quick copies of frozen values
+    read_once                     responses that are shared
     keyfiles/, secret             private keys and certificates; values that are never shown
     gather, no_read_retries       concurrent calls; reads without retries
     read_limit                    the time limit of a reading that keeps what it has

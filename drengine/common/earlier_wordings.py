@@ -1,7 +1,7 @@
 """Read the few wordings that a released format has as its only record of a fact.
 
-They are in signed requests, notes and transcripts, where a new member would void an approval or be
-refused by an earlier release. Their producers import the words from here. **Never reword them.**
+They are in stored requests, notes, errors and transcripts. Their producers import the words from
+here. After a rewording, the readers must still know the stored words.
 """
 
 from __future__ import annotations

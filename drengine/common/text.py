@@ -44,7 +44,7 @@ INVISIBLE: Final = re.compile(
 )
 
 
-_MOST_NAMES: Final = 10
+MOST_NAMES: Final = 10
 
 
 class UnknownEncoding(ValueError):
@@ -78,11 +78,8 @@ def decode_text(data: bytes) -> str:
 
 
 def decode_output(data: bytes) -> str:
-    """Decode the output of a Windows program: as Unicode if possible, else as Windows-1252."""
-    try:
-        return decode_text(data)
-    except UnknownEncoding:
-        return data.decode("cp1252", "replace")
+    """Return a program's saved output as text, with U+FFFD for each byte that isn't Unicode."""
+    return data.decode(json.detect_encoding(data), "replace")
 
 
 def utf8_bytes(data: bytes) -> bytes:
@@ -150,16 +147,25 @@ def strip_quotes(text: str) -> str:
     return text[1:-1].strip() if is_quoted else text
 
 
-def spell_ms(ms: int) -> str:
-    """Return a duration as a person reads it: 1h12m, 4m05s, 12s."""
-    seconds = max(ms, 0) // 1000
-    hours = seconds // 3600
-    minutes = seconds // 60 % 60
+def format_duration(ms: int | None) -> str:
+    """Return a duration as `12s`, `4m30s`, `29 min`, `1h12m` or `2d02h`; a dash for None.
+
+    What is smaller than the second unit is cut off. `templates/web/run.js` repeats this format.
+    """
+    if ms is None:
+        return "—"
+    if ms < 0:
+        return f"-{format_duration(-ms)}"
+    minutes, seconds = divmod(ms // 1000, 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours:02}h" if hours else f"{days}d"
     if hours:
-        return f"{hours}h{minutes:02}m"
+        return f"{hours}h{minutes:02}m" if minutes else f"{hours}h"
     if minutes:
-        return f"{minutes}m{seconds % 60:02}s"
-    return f"{seconds}s"
+        return f"{minutes}m{seconds:02}s" if seconds else f"{minutes} min"
+    return "<1s" if ms and not seconds else f"{seconds}s"
 
 
 def clock_ms(ms: int) -> str:
@@ -196,10 +202,13 @@ def _escape_invisible(match: re.Match[str]) -> str:
     return f"⟦U+{ord(match[0]):04X}⟧"
 
 
-def format_names(names: Sequence[str]) -> str:
-    """Return names for use in a sentence: the first ten, and how many more there are."""
-    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    return f"{', '.join(names[:_MOST_NAMES])}{more}"
+def format_names(names: Sequence[str], *, most: int = MOST_NAMES, before_last: str = ", ") -> str:
+    """Return names for use in a sentence: the first `most`, and how many more there are."""
+    if len(names) > most:
+        return f"{', '.join(names[:most])} and {len(names) - most} more"
+    if len(names) > 1:
+        return f"{', '.join(names[:-1])}{before_last}{names[-1]}"
+    return "".join(names)
 
 
 def format_first(reasons: Sequence[str]) -> str:

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
 from typing import Final
 
-from drengine.common.text import spell_ms, strip_quotes
+from drengine.common.text import format_duration, strip_quotes
 
 MINUTE_MS: Final = 60_000
 HOUR_MS: Final = 60 * MINUTE_MS
@@ -25,12 +24,7 @@ SKEW_MS: Final = 15 * MINUTE_MS
 """How far apart the clocks of two people's machines may be. `templates/verify.py` repeats it."""
 
 # Some versions of Python read 24:00 as the next midnight. Refuse it: each time has one text.
-_MINUTE: Final = re.compile(r"\d{4}-\d\d-\d\dT(?:[01]\d|2[0-3]):[0-5]\d:", re.ASCII)
-_SECONDS: Final = {f"{second:02}.": second * 1000 for second in range(60)}
-_THOUSANDTHS: Final = {f"{ms:03}Z": ms for ms in range(1000)}
-# Looked up and not formatted, for speed: every record has a time.
-_SECOND_TEXTS: Final = tuple(_SECONDS)
-_THOUSANDTH_TEXTS: Final = tuple(_THOUSANDTHS)
+_EXACT: Final = re.compile(r"\d{4}-\d\d-\d\dT([01]\d|2[0-3]):[0-5]\d:[0-5]\d\.\d{3}Z", re.ASCII)
 _INSTANT: Final = re.compile(
     r"(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(?:Z|\+00:00)", re.ASCII
 )
@@ -51,12 +45,7 @@ def utc_text(ms: int) -> str:
     """
     if type(ms) is not int or not 0 <= ms <= _MAX_MS:
         raise ValueError(f"{ms!r} is not a time in epoch milliseconds from 1970 to 9999")
-    minute, ms_in_minute = divmod(ms, 60_000)
-    return (
-        _minute_text(minute)
-        + _SECOND_TEXTS[ms_in_minute // 1000]
-        + _THOUSANDTH_TEXTS[ms_in_minute % 1000]
-    )
+    return f"{(_EPOCH + ms * _MILLISECOND).isoformat(timespec='milliseconds')}Z"
 
 
 def utc_seconds(ms: int) -> str:
@@ -71,17 +60,12 @@ def utc_minute(ms: int) -> str:
 
 def describe_clock_ahead(signer: str, signed_ms: int, now_ms: int) -> str:
     """Say that a signer's clock is ahead of this machine's, by how much, and what to do."""
+    lead = format_duration(signed_ms - now_ms)
     return (
-        f"the clock of {signer} is at least {spell_ms(signed_ms - now_ms)} ahead of this machine's,"
+        f"the clock of {signer} is at least {lead} ahead of this machine's,"
         f" which shows {utc_seconds(now_ms)}. Correct the time and time zone of the machine that"
         " is wrong"
     )
-
-
-@lru_cache(maxsize=256)
-def _minute_text(minute: int) -> str:
-    """Return `2026-11-22T10:00:` for minutes since 1970; cached, since records share minutes."""
-    return (_EPOCH + timedelta(minutes=minute)).isoformat(timespec="seconds")[:17]
 
 
 def utc_ms(text: object) -> int:
@@ -90,26 +74,8 @@ def utc_ms(text: object) -> int:
     Raises:
         ValueError: the text has any other form, or is before 1970.
     """
-    try:
-        if isinstance(text, str):
-            return _minute_ms(text[:17]) + _SECONDS[text[17:20]] + _THOUSANDTHS[text[20:]]
-    except KeyError:
-        pass
-    raise ValueError(f"{str(text)[:40]!r} is not a time like 2026-11-22T10:00:00.123Z")
-
-
-@lru_cache(maxsize=256)
-def _minute_ms(text: str) -> int:
-    """Return the epoch milliseconds of a text such as `2026-11-22T10:00:`.
-
-    It is cached, since thousands of records share a few minutes.
-
-    Raises:
-        KeyError: the text has another form.
-        ValueError: the date doesn't exist, or is before 1970.
-    """
-    if not _MINUTE.fullmatch(text):
-        raise KeyError(text)
+    if not isinstance(text, str) or not _EXACT.fullmatch(text):
+        raise ValueError(f"{str(text)[:40]!r} is not a time like 2026-11-22T10:00:00.123Z")
     ms = (datetime.fromisoformat(text[:-1]) - _EPOCH) // _MILLISECOND
     if ms < 0:
         raise ValueError(f"{text!r} is before 1970")
@@ -183,4 +149,9 @@ def is_same_time(first: object, second: object) -> bool:
 
 def minutes(ms: int) -> str:
     """Return a duration as text, rounded up to minutes."""
-    return f"{-(-ms // MINUTE_MS)} min"
+    return format_duration(-(-ms // MINUTE_MS) * MINUTE_MS)
+
+
+def whole_minutes(ms: int) -> str:
+    """Return a duration as text, rounded down to minutes if it is at least one."""
+    return format_duration(ms // MINUTE_MS * MINUTE_MS or ms)

@@ -15,7 +15,6 @@ from typing import Final
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.documents.result import CeremonyResult
 from drengine.ceremony.register.enroll import Keys, enroll
@@ -24,6 +23,7 @@ from drengine.ceremony.session.session import CeremonySession, Occasion, make_re
 from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, prepare_folder
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource
+from drengine.common.base64_text import encode_base64
 from drengine.common.files import write_new
 from drengine.common.installation import tool_facts
 from drengine.common.times import HOUR_MS

@@ -236,5 +236,5 @@ def runs_command(view: RunView) -> bool:
     return any(
         action in COMMANDS and state.steps[step].status in (S.PROBING, S.SENDING, S.VERIFYING)
         for state in view.states.values()
-        for step, action in state.first_record.get("actions", {}).items()
+        for step, action in state.first_record["actions"].items()
     )

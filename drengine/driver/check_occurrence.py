@@ -22,7 +22,7 @@ from drengine.actions.lookup.cached_reads import CachedReads
 from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import root_of
 from drengine.common.json_values import mapping, texts
-from drengine.common.text import format_names
+from drengine.common.text import format_duration, format_names
 from drengine.common.times import MINUTE_MS
 from drengine.driver.chain import SUSPENDED_SINCE
 from drengine.driver.check_gates import invalid_gate_in_journal, owner_of, with_children
@@ -40,6 +40,7 @@ from drengine.engine.state.run import (
     STILL_APPROVED_BY,
     CheckedGates,
     GivenApproval,
+    RunState,
     RunStatus,
     StepStatus,
 )
@@ -221,7 +222,7 @@ def _check_unwatched(
         return None
     names = format_names([actor.rpartition(":")[2] for actor in outdated])
     why = (
-        f"no process watched the outage for up to {max(outdated.values()) // MINUTE_MS} minutes"
+        f"no process watched the outage for up to {format_duration(max(outdated.values()))}"
         f" after {names} approved, so it may have ended and begun again"
     )
     if repairs:
@@ -353,13 +354,16 @@ def _may_be_left_out(active_run: RunContext, step: Step) -> bool:
     """
     store, steps = active_run.env.store, active_run.chain.state.steps
     runs = [child.run for need in step.needs for child in steps[need].children.values()]
-    return any(
-        state.status is RunStatus.CANCELLED
-        or any(signal.kind == "cancel" for signal in store.peek_signals(state.run))
-        for run in runs
-        if store.exists(run)
-        for state in with_children(store, read_state(store, run))
-    )
+    children = (read_state(store, run) for run in runs if store.exists(run))
+    descendants = (state for child in children for state in with_children(store, child))
+    return any(_has_cancel(store, state) for state in descendants)
+
+
+def _has_cancel(store: JournalStore, state: RunState) -> bool:
+    """Whether a run is cancelled, or a cancel waits in its inbox."""
+    if state.status is RunStatus.CANCELLED:
+        return True
+    return any(signal.kind == "cancel" for signal in store.peek_signals(state.run))
 
 
 def _asks_people(step: Step) -> bool:

@@ -30,7 +30,7 @@ from drengine.common.canonical_json import parse_canonical
 from drengine.common.errors import AzureError, GuardError, UnknownOutcome
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.driver.chain import Chain
 from drengine.driver.context import RunContext
 from drengine.engine.journal.store import JournalStore
@@ -168,7 +168,7 @@ async def _ensure_holder(pending: PendingSend, hsm: HsmResource, tag: str) -> Re
 
 def _wait_for_last_host(hsm: HsmResource, now_ms: int, until_ms: int) -> RequestDelay:
     """Return the delay in which a last request of the previous host would show its effect."""
-    wait = spell_ms(max(until_ms - now_ms, 1000))
+    wait = format_duration(max(until_ms - now_ms, 1000))
     why = f"waiting {wait}, in case the previous machine still sends a request to {hsm.name}"
     return RequestDelay(why, until_ms)
 

@@ -34,7 +34,6 @@ from drengine.engine.core.signals import (
 )
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_documents import version_notes
-from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.notes import NOTED
 from drengine.engine.state.records import ENGINE, RecordType, Signal
 from drengine.engine.state.run import RunState, StepState, StepStatus
@@ -265,10 +264,8 @@ def judge_note(
 
 def note_request_of(store: JournalStore, note: Signal) -> Asked:
     """Return what the author of a note signs: its text and file, and the run's record 0."""
-    record_0 = store.record(note.run, 0)
     text = str(note.body.get("text", ""))
-    first_record = as_first_record(record_0)
-    return asked_to_note(str(note.run), first_record, record_0.sha256, text, note.body)
+    return asked_to_note(store.record(note.run, 0), text, note.body)
 
 
 def check_person_note(signal: Signal, load: Callable[[str], bytes]) -> SignalCheck:

@@ -7,13 +7,15 @@ share the remembered states, and must not change the mappings in them.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
+from itertools import chain
 from typing import Final
 
 from drengine.common.ids import RunId
 from drengine.engine.core.fold import fold, fold_one
 from drengine.engine.journal.cache import BoundedCache
 from drengine.engine.journal.codec import raise_damaged
-from drengine.engine.journal.store import JournalStore
+from drengine.engine.journal.store import JournalStore, complete_first_record
 from drengine.engine.state.records import Head, Record
 from drengine.engine.state.run import RunState
 
@@ -41,12 +43,12 @@ def read_state(store: JournalStore, run: RunId) -> RunState:
     records = store.read(run)
     state = _STATES.get(run)
     if state is None:
-        state = fold(records)
+        state = _fold_all(store, records)
     elif _skip_through(records, state.head):
         for record in records:
             state = fold_one(state, record)
     else:  # the remembered state is that of another journal of this run, such as a longer copy
-        state = fold(store.read(run))
+        state = _fold_all(store, store.read(run))
     _STATES.put(run, state)
     return state
 
@@ -68,9 +70,20 @@ def read_history(
         next_state = _STATES_BY_HASH.get(record.sha256)
         if next_state is None:
             next_state = fold_one(state, record)
+            if state is None:
+                next_state = _with_complete_first_record(store, next_state, record)
             _STATES_BY_HASH.put(record.sha256, next_state, len(next_state.steps) + _OTHER_FIELDS)
         state = next_state
         yield state, record
+
+
+def _fold_all(store: JournalStore, records: Iterator[Record]) -> RunState:
+    first = next(records)
+    return _with_complete_first_record(store, fold(chain([first], records)), first)
+
+
+def _with_complete_first_record(store: JournalStore, state: RunState, first: Record) -> RunState:
+    return replace(state, first_record=complete_first_record(store, first))
 
 
 def _skip_through(records: Iterator[Record], head: Head) -> bool:

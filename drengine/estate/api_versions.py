@@ -80,7 +80,3 @@ ROLES_API: Final = "2022-04-01"
 ROLE_SCHEDULES_API: Final = "2020-10-01"
 STORAGE_API: Final = "2023-05-01"
 VAULT_KEYS_API: Final = "7.4"
-
-# Gates and findings have recorded commands with these. Another text could void an approval.
-PRINTED_LOCKS_API: Final = "2016-09-01"
-PRINTED_SQL_IDENTITY_API: Final = "2023-08-01"

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.common.shell import command
-from drengine.estate.api_versions import PRINTED_LOCKS_API
+from drengine.estate.api_versions import LOCKS_API
 from drengine.estate.azure_resources import Permission
 
 DENY_ASSIGNMENT: Final = "deny assignment"
@@ -102,7 +102,7 @@ def lock_commands(lock: Mapping[str, Any]) -> tuple[str, str]:
     if lock.get("notes"):
         properties["notes"] = lock["notes"]
     body = json.dumps({"properties": properties}, separators=(",", ":"))
-    url = f"{lock['id']}?api-version={PRINTED_LOCKS_API}"
+    url = f"{lock['id']}?api-version={LOCKS_API}"
     return (
         command("az lock delete --ids {}", lock["id"]),
         command("az rest --method put --url {} --body {}", url, body),

@@ -385,6 +385,9 @@ class _Merge:
             for zone, ttl in (recorded.get("records") or {}).items()
             if path_of(zone) in self._unread
         }
+        has_unread_zone = any(path_of(zone) in self._unread for zone in endpoint.get("zones", ()))
+        if has_unread_zone and recorded.get("in_dns"):
+            endpoint = {**endpoint, "in_dns": True}  # its DNS zone group maintains that record
         if not records:
             return endpoint
         self._record_kept(endpoint["id"], "records")

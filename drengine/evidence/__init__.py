@@ -20,8 +20,8 @@ rules read only evidence that earlier versions never wrote, so their bundles sti
 
 OSCAL is written without a library, which would bring forty packages.
 
-Time stamps are parsed by `openssl ts`. `rfc3161-client` 1.0.9 refuses a stamp whose certificates
-are not in DER order, which is how OpenSSL writes an authority's chain.
+Time stamps are parsed by `asn1crypto` and verified by `openssl ts`. `rfc3161-client` 1.0.9 refuses
+a stamp whose certificates are not in DER order, which is how OpenSSL writes an authority's chain.
 
 May import `kit` and the packages below it.
 """

@@ -6,8 +6,8 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from drengine.common.shell import command
-from drengine.common.text import format_count
-from drengine.evidence.text import duration, minute
+from drengine.common.text import format_count, format_duration
+from drengine.evidence.text import minute
 
 if TYPE_CHECKING:
     from drengine.estate.recovery.outcome import MissingFacts, ProtectionFacts
@@ -37,7 +37,7 @@ def protection_sentence(protection: ProtectionFacts, role: str = ComparisonRole.
         return "Not protected: the estate was not compared with its inventory."
     after = ""
     if protection.after_ms is not None:
-        after = f", {duration(protection.after_ms)} after the incident"
+        after = f", {format_duration(protection.after_ms)} after the incident"
     if protection.is_protected and role == ComparisonRole.NEEDS_SIGNATURE:
         return f"The comparison on {minute(protection.at_ms)} found nothing missing in Azure."
     if protection.is_protected and role == ComparisonRole.CONFIRMS:

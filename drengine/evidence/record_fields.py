@@ -1,6 +1,17 @@
 """List the fields of the auditor's record that people fill in with a line of text.
 
 The options, the questions of `report --package` and the commands on the record come from this list.
+
+To add a field:
+
+1. Add its row here, and its name to `runbook/types/plan_summary`.
+2. Add the name to `EvidenceFacts`, with an empty default, and read it in `facts/collect`. Bundles
+   that were sealed earlier must still verify: run tests/replay.
+3. Show it with `given('NAME')` in templates/report/record.html.j2, and run `make share pages`.
+4. Name its option in the help of `report`, in docs/audit.md and in docs/reference/reports.md.
+
+What is computed from the journals needs no row: add a property to `AuditRecord` in
+`recover/incident/record`, and show it in the template.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Write times, durations, digests and sizes as text for people."""
+"""Write times, digests and sizes as text for people."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from datetime import datetime, timedelta
 from math import ceil
 from typing import Any, Final
 
+from drengine.common.text import format_duration, format_names
+
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - all arithmetic here is UTC without a zone
 _SECOND: Final = 1_000
 _MINUTE: Final = 60 * _SECOND
 _HOUR: Final = 60 * _MINUTE
 _DAY: Final = 24 * _HOUR
-MOST_NAMES: Final = 6
 _SHOWN_DIGITS: Final = 12
 
 
@@ -37,16 +38,8 @@ def second(ms: int) -> str:
 
 
 def join_names(names: Sequence[str]) -> str:
-    """Join names as `a, b and c`; more than six as `a, b, c, d, e, f and 2 more`.
-
-    Raises:
-        ValueError: `names` is empty.
-    """
-    shown = [*names[:MOST_NAMES]]
-    if omitted_count := len(names) - len(shown):
-        shown.append(f"{omitted_count} more")
-    *others, last = shown
-    return f"{', '.join(others)} and {last}" if others else last
+    """Return names as a report's prose has them: `a, b and c`."""
+    return format_names(names, before_last=" and ")
 
 
 def hsm_names(inputs: Any) -> str:
@@ -61,30 +54,11 @@ def where_it_ran(*, is_lab: bool) -> str:
     return "LAB: simulated Azure; no real cloud was touched." if is_lab else "REAL AZURE."
 
 
-def duration(ms: int | None) -> str:
-    """Return milliseconds as `1h12m`, `4m30s` or `12s`, with at most two units; a dash for None."""
-    if ms is None:
-        return "—"
-    if ms < 0:
-        return f"-{duration(-ms)}"
-    if 0 < ms < _SECOND:
-        return "<1s"
-    for unit, name, lower, lower_name in (
-        (_DAY, "d", _HOUR, "h"),
-        (_HOUR, "h", _MINUTE, "m"),
-        (_MINUTE, "m", _SECOND, "s"),
-    ):
-        if ms >= unit:
-            remainder = ms % unit // lower
-            return f"{ms // unit}{name}" + (f"{remainder:02d}{lower_name}" if remainder else "")
-    return f"{ms // _SECOND}s"
-
-
 def duration_at_most(ms: int) -> str:
-    """Return an upper bound as `duration` does, but rounded up to the smaller of its two units."""
+    """Return an upper bound as a duration, rounded up to the smaller of its two units."""
     steps = ((_DAY, _HOUR), (_HOUR, _MINUTE))
     step = next((lower for unit, lower in steps if ms >= unit), _SECOND)
-    return duration(ceil(ms / step) * step)
+    return format_duration(ceil(ms / step) * step)
 
 
 def short(digest: str) -> str:

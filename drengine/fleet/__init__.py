@@ -9,7 +9,8 @@ slots             how many runs it drives, with or without the broker
 continue_run      what it does with a message: drive a run for one turn, or begin a drill
 
 campaigns         start, stop and report on a campaign
-schedule          a campaign's file, and which of its drills are due (pure)
+schedule          a campaign, and which of its drills are due (pure)
+campaign_format   what a campaign's file may have (pure)
 check_campaign    check a campaign before it starts
 campaign_report   what a campaign has tested and missed
 

@@ -6,58 +6,14 @@ started only once, even with several schedulers.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any
 
-from drengine.common.azure_ids import GUID
-from drengine.common.ids import STEP_ID
-from drengine.common.times import DAY_MS, HOUR_MS, typed_ms
-from drengine.runbook.durations import parse_duration
+from drengine.common.times import DAY_MS, HOUR_MS
 from drengine.runbook.problems import Problems
-from drengine.runbook.suggest import did_you_mean, quote_text
 from drengine.runbook.types.runbook import RunClass
-from drengine.runbook.yaml import Path, parse_yaml
-
-MOST_HSMS: Final = 1000
-_LONGEST_NAME: Final = 60
-_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_KEYS: Final[Mapping[str, type]] = {
-    "apiVersion": str,
-    "kind": str,
-    "name": str,
-    "runbook": str,
-    "class": str,
-    "from": str,
-    "until": str,
-    "hours": list,
-    "every": str,
-    "at_once": int,
-    "canary": int,
-    "stop_after_failures": int,
-    "approvers": str,
-    "notify": str,
-    "inputs": dict,
-    "hsms": list,
-}
-_REQUIRED_KEYS: Final = ("apiVersion", "kind", "name", "runbook", "class", "from", "until", "hsms")
-_HSM_KEYS: Final[Mapping[str, type]] = {
-    "name": str,
-    "wave": int,
-    "subscription": str,
-    "inputs": dict,
-}
-_TYPE_NAMES: Final[Mapping[type, str]] = {
-    str: "a text: put it in quotes",
-    int: "a whole number",
-    dict: "names with values",
-    list: "a list",
-}
-_FORMAT_HINT: Final = (
-    "drengine explain fleet   # shows a campaign; plans go to 'drengine fleet submit'"
-)
-_CLASSES: Final = (str(RunClass.DRILL), str(RunClass.ROUTINE), str(RunClass.TABLETOP))
+from drengine.runbook.yaml import parse_yaml
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,38 +168,27 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
     Raises:
         RunbookError: the file is invalid; the error is the first problem in it.
     """
+    from drengine.fleet.campaign_format import read_document  # noqa: PLC0415 - loads pydantic
+
     problems = Problems(parse_yaml(text, file))
-    doc: Any = problems.tree.value
-    if not isinstance(doc, dict):
-        problems.add((), "expected a campaign: names with values")
-    else:
-        _check_campaign(problems, doc)
-    for error in problems.in_order():
-        raise error
-    hours = _read_hours(doc)
+    doc = read_document(problems)
+    if doc is None:
+        raise problems.in_order()[0]
     campaign = Campaign(
-        name=doc["name"],
-        runbook=doc["runbook"],
-        run_class=RunClass(doc["class"].lower()),
-        from_ms=_read_time_ms(doc, "from"),
-        until_ms=_read_time_ms(doc, "until"),
-        members=[
-            CampaignHsm(
-                hsm["name"],
-                hsm.get("wave", 1),
-                hsm.get("inputs", {}),
-                hsm.get("subscription", "").strip().lower(),
-            )
-            for hsm in doc["hsms"]
-        ],
-        hours=(hours[0], hours[1]),
-        every_ms=parse_duration(doc["every"]) if "every" in doc else 0,
-        at_once=doc.get("at_once", 1),
-        canary=doc.get("canary", 1),
-        stop_after_failures=doc.get("stop_after_failures", 1),
-        approvers=doc.get("approvers", ""),
-        notify=doc.get("notify", ""),
-        inputs=doc.get("inputs", {}),
+        name=doc.name,
+        runbook=doc.runbook,
+        run_class=doc.run_class,
+        from_ms=doc.from_ms,
+        until_ms=doc.until_ms,
+        members=[CampaignHsm(hsm.name, hsm.wave, hsm.inputs, hsm.subscription) for hsm in doc.hsms],
+        hours=doc.hours,
+        every_ms=doc.every_ms,
+        at_once=doc.at_once,
+        canary=doc.canary,
+        stop_after_failures=doc.stop_after_failures,
+        approvers=doc.approvers,
+        notify=doc.notify,
+        inputs=doc.inputs,
     )
     # With `every_ms=0`, round 0 spans the whole campaign.
     if not replace(campaign, every_ms=0).can_begin_after(0, 0):
@@ -251,137 +196,3 @@ def read_campaign(text: str | bytes, file: str) -> Campaign:
     for error in problems.in_order():
         raise error
     return campaign
-
-
-def _read_hours(doc: Mapping[str, Any]) -> list[Any]:
-    """Return the hours, with strings of digits converted: YAML reads 06 as a string."""
-    hours = doc.get("hours", [0, 24])
-    return [int(hour) if isinstance(hour, str) and hour.isdecimal() else hour for hour in hours]
-
-
-def _read_time_ms(doc: Mapping[str, Any], name: str) -> int:
-    """Return the time of `from` or `until`. A date without a time includes that whole UTC day."""
-    text = doc[name].strip()
-    if _DATE.fullmatch(text):
-        midnight_ms = typed_ms(f"{text}T00:00:00Z")
-        return midnight_ms + DAY_MS if name == "until" else midnight_ms
-    return typed_ms(text)
-
-
-def _check_campaign(problems: Problems, doc: Mapping[str, Any]) -> None:
-    """Add the problems of a campaign's document to `problems`.
-
-    The values are checked only if its kind, its keys and their types are right.
-    """
-    if doc.get("kind") != "Campaign":
-        problems.add((), "not a campaign: it has no 'kind: Campaign'", hint=_FORMAT_HINT)
-        return
-    _check_keys(problems, (), doc, _KEYS, _REQUIRED_KEYS)
-    if problems:
-        return
-    if doc["apiVersion"] != "drengine/v1":
-        problems.add(("apiVersion",), "expected drengine/v1")
-    if not STEP_ID.fullmatch(doc["name"]):
-        problems.add(("name",), "expected a short name of small letters, digits and hyphens")
-    if doc["class"].lower() not in _CLASSES:
-        quoted = quote_text(doc["class"])
-        problems.add(
-            ("class",),
-            f"a campaign starts drills and tabletops or routine runs, but not the class {quoted}",
-        )
-    _check_times(problems, doc)
-    _check_hsms(problems, doc["hsms"])
-
-
-def _check_hsms(problems: Problems, hsms: Sequence[Any]) -> None:
-    """Add the problems of a campaign's list of HSMs to `problems`.
-
-    No two entries may have the same name, `source_hsm` or `target_hsm`, ignoring case.
-    """
-    if not 0 < len(hsms) <= MOST_HSMS:
-        problems.add(("hsms",), f"a campaign has 1 to {MOST_HSMS} HSMs")
-        return
-    listed_by: dict[tuple[str, str], str] = {}
-    for index, hsm in enumerate(hsms):
-        path = ("hsms", index)
-        if not isinstance(hsm, dict):
-            problems.add(path, "expected an HSM: name, and its own inputs")
-            continue
-        _check_keys(problems, path, hsm, _HSM_KEYS, ("name",))
-        name = str(hsm.get("name"))
-        if not (name.strip() and name.isprintable() and len(name) <= _LONGEST_NAME):
-            problems.add((*path, "name"), f"expected one line of 1 to {_LONGEST_NAME} characters")
-        if "subscription" in hsm and not GUID.fullmatch(str(hsm["subscription"]).strip()):
-            problems.add((*path, "subscription"), "expected its id: az account show --query id")
-        inputs = hsm.get("inputs")
-        if not isinstance(inputs, dict):
-            inputs = {}
-        must_be_unique = {
-            "name": name,
-            "source_hsm": inputs.get("source_hsm"),
-            "target_hsm": inputs.get("target_hsm"),
-        }
-        for key, value in must_be_unique.items():
-            identity = (key, str(value).casefold())
-            other = listed_by.get(identity)
-            if value and other:
-                problems.add(path, f"{quote_text(str(value))} is listed twice: see {other}")
-            listed_by[identity] = quote_text(name)
-
-
-def _check_keys(
-    problems: Problems,
-    path: Path,
-    doc: Mapping[str, Any],
-    key_types: Mapping[str, type],
-    required: Sequence[str],
-) -> None:
-    """Add to `problems` each missing or unknown key of a mapping, and each value of a wrong type.
-
-    Numbers must be at least 1, except that `canary` may be 0.
-
-    Parameters:
-        path: where the mapping `doc` is in the file.
-    """
-    for name in required:
-        if name not in doc:
-            problems.add(path, f"'{name}' is missing")
-    for name, value in doc.items():
-        kind = key_types.get(name)
-        if kind is None:
-            why = f"unknown key {quote_text(name)}{did_you_mean(name, key_types)}"
-            problems.add((*path, name), why, at_key=True)
-        elif type(value) is not kind:
-            problems.add((*path, name), f"'{name}' must be {_TYPE_NAMES[kind]}")
-        elif isinstance(value, int):
-            least = 0 if name == "canary" else 1
-            if value < least:
-                problems.add((*path, name), f"'{name}' must be {_TYPE_NAMES[kind]} from {least}")
-
-
-def _check_times(problems: Problems, doc: Mapping[str, Any]) -> None:
-    """Add the problems of a campaign's `from`, `until`, `hours` and `every` to `problems`."""
-    times = []
-    for name in ("from", "until"):
-        try:
-            times.append(_read_time_ms(doc, name))
-        except ValueError as error:
-            problems.add((name,), f"{error}")
-    if len(times) == len(("from", "until")) and times[0] >= times[1]:
-        problems.add(("until",), "the campaign ends before it begins")
-    if not _is_hour_range(_read_hours(doc)):
-        problems.add(("hours",), "expected two hours of a day in UTC, such as [6, 18] or [22, 4]")
-    if "every" in doc:
-        try:
-            if parse_duration(doc["every"]) < HOUR_MS:
-                problems.add(("every",), "a drill is repeated after an hour at the earliest")
-        except ValueError:
-            problems.add(("every",), "expected a duration such as 12h, 1d or 90d")
-
-
-def _is_hour_range(hours: Sequence[Any]) -> bool:
-    """Whether `hours` are two different hours of a day, in either order; the second may be 24."""
-    if [type(hour) for hour in hours] != [int, int]:
-        return False
-    first, end = hours
-    return first in range(24) and end in range(25) and first != end

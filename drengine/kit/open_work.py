@@ -49,7 +49,7 @@ ACCEPT: Final = "drengine check --accept {} --note WHY"
 IMPORT: Final = "drengine journal import {}"
 
 _AUTOMATIC_NOTE: Final = "drengine recover found no consumer on it in any readable subscription"
-"""With this note, release 0.4.0 signed acceptances that no person had given. They don't count."""
+"""Marks stored acceptances that were signed without asking a person. They don't count."""
 
 
 @dataclass(frozen=True, slots=True)

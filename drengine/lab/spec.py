@@ -1,5 +1,6 @@
 """The specification of an estate: names, locations and sizes, as plain values.
 
+Each member's annotation says what an estate file may have there; `estatefile` enforces it.
 The default is one HSM, one failover group of two instances, and one standalone instance.
 Every estate has names that real Azure doesn't allow: an HSM with `--` and a storage account
 with `-`.
@@ -7,9 +8,10 @@ with `-`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cache
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints
 
 MAIN: Final = "main"
 """The subscription of the source HSM, to which the operator is signed in."""
@@ -25,13 +27,85 @@ SUBSCRIPTION_KINDS: Final = (LEGACY, RESTRICTED, DISABLED)
 NAMED_SCOPES: Final = ("hsm", IDENTITY, "backups", "backup-container", "kit", "hubs", "dns-zones")
 """Scopes of roles and locks, besides `/SUBSCRIPTION` and `/SUBSCRIPTION/RESOURCE-GROUP`."""
 
+MOST_HSMS: Final = 50
+MOST_SUBSCRIPTIONS: Final = 1000
+MOST_KEYS: Final = 5000
+MOST_INSTANCES: Final = 300
+MOST_VERSIONS: Final = 100
+MOST_DATABASES: Final = 5000
+MOST_CONSUMERS: Final = 1000
+"""The limit for each kind of consumer."""
+
+STORE_NAME: Final = r"[a-zA-Z][-a-zA-Z0-9]{1,22}[a-zA-Z0-9]"
+"""Azure's rule for the name of an HSM or a vault."""
+ACCOUNT_NAME: Final = r"(?=.*-)[a-z0-9][a-z0-9-]{1,61}[a-z0-9]"
+ACCOUNT_NAME_RULE: Final = "3 to 63 small letters and digits with a hyphen among them"
+_PLAIN_NAME: Final = r"[A-Za-z0-9][-A-Za-z0-9]{0,62}"
+
+
+class Expect:
+    """An annotation with pydantic's limits for a value, and the words for them in an error.
+
+    It doesn't import pydantic, which would delay the start of every lab.
+    """
+
+    def __init__(self, words: str, **limits: object) -> None:
+        self._words = words
+        self._limits = limits
+
+    def __get_pydantic_core_schema__(
+        self, kind: type, schema_of: Callable[[type], dict[str, Any]]
+    ) -> dict[str, Any]:
+        return {
+            "type": "custom-error",
+            "schema": {**schema_of(kind), "strict": True, **self._limits},
+            "custom_error_type": "expected",
+            "custom_error_message": self._words,
+        }
+
+
+def matching(pattern: str, words: str) -> Expect:
+    """Return the annotation of a text that matches a pattern as a whole."""
+    return Expect(words, pattern=rf"\A(?:{pattern})\Z", regex_engine="python-re")
+
+
+def one_of(*choices: str) -> Expect:
+    """Return the annotation of a text that is one of some plain words."""
+    return matching("|".join(choices), f"one of {', '.join(map(repr, choices))}")
+
+
+def between(least: int, most: int) -> Expect:
+    """Return the annotation of a whole number in a range."""
+    return Expect(f"a number from {least} to {most}", ge=least, le=most)
+
+
+_Flag = Annotated[bool, Expect("true or false")]
+_Text = Annotated[str, matching(".+", "text")]
+_TextOrEmpty = Annotated[str, Expect("text")]
+_Name = Annotated[str, matching(_PLAIN_NAME, "letters, digits and hyphens")]
+_NameOrEmpty = Annotated[str, matching(f"{_PLAIN_NAME}|", "letters, digits and hyphens")]
+_VaultName = Annotated[str, matching(STORE_NAME, "3 to 24 letters, digits and hyphens")]
+_HsmName = Annotated[
+    str,
+    matching(
+        f"(?=.*--){STORE_NAME}",
+        "3 to 24 letters, digits and hyphens with '--', which real HSMs cannot have",
+    ),
+]
+_AccountName = Annotated[str, matching(ACCOUNT_NAME, ACCOUNT_NAME_RULE)]
+_AccountNameOrEmpty = Annotated[str, matching(f"{ACCOUNT_NAME}|", ACCOUNT_NAME_RULE)]
+# Azure's rule for database names on a managed instance: any script, quotes and emoji are allowed.
+_DatabaseName = Annotated[
+    str, matching(r"(?!.*[. ]$)[^<>*%&:\\/?\x00-\x1f\x7f]{1,128}", "the name of a database")
+]
+
 
 @dataclass(frozen=True, slots=True)
 class EntraGroupSpec:
     """One security group of the tenant."""
 
-    name: str
-    members: tuple[str, ...]
+    name: _Name
+    members: tuple[_Name, ...]
     """`OPERATOR`, `IDENTITY`, or names of managed instances."""
 
 
@@ -39,28 +113,28 @@ class EntraGroupSpec:
 class RoleSpec:
     """One assignment of a built-in role: of Azure, or a local one of the source HSM."""
 
-    role: str
-    principal: str
+    role: _Text
+    principal: _Text
     """The name of a group, `OPERATOR`, `IDENTITY`, or the name of a managed instance."""
-    scope: str
+    scope: _Text
 
 
 @dataclass(frozen=True, slots=True)
 class LockSpec:
     """One management lock."""
 
-    scope: str
-    level: str = "CanNotDelete"
+    scope: _Text
+    level: _Text = "CanNotDelete"
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionSpec:
     """One more subscription of the tenant."""
 
-    name: str
-    readable: bool = True
+    name: _Name
+    readable: _Flag = True
     """Whether the operator has a role in it."""
-    kind: str = ""
+    kind: Annotated[str, one_of(*SUBSCRIPTION_KINDS, "")] = ""
     """`LEGACY` may use no resource provider, `RESTRICTED` only a few, and `DISABLED` is read-only.
     Empty for an ordinary subscription."""
 
@@ -69,44 +143,44 @@ class SubscriptionSpec:
 class DnsZoneAccountSpec:
     """Another team's storage account, whose endpoint is `NAME.z24.blob.storage.azure.net`."""
 
-    name: str
-    location: str
-    resource_group: str = ""
+    name: _AccountName
+    location: _Name
+    resource_group: _NameOrEmpty = ""
     """Empty means the estate's."""
-    subscription: str = MAIN
+    subscription: _Name = MAIN
 
 
 @dataclass(frozen=True, slots=True)
 class KeySpec:
     """One key of the source HSM."""
 
-    name: str
-    kty: str = "RSA-HSM"
-    size: int = 2048
+    name: _Name
+    kty: Annotated[str, one_of("RSA-HSM", "EC-HSM", "oct-HSM")] = "RSA-HSM"
+    size: Annotated[int, Expect("a number of bits")] = 2048
     """Bits of an RSA or octet key; without meaning for elliptic curves."""
-    crv: str = ""
-    versions: int = 1
+    crv: _TextOrEmpty = ""
+    versions: Annotated[int, between(1, MOST_VERSIONS)] = 1
 
 
 @dataclass(frozen=True, slots=True)
 class InstanceSpec:
     """One managed instance outside failover groups, or the primary of a failover group."""
 
-    name: str
-    location: str
-    databases: tuple[str, ...]
-    key: str
+    name: _Name
+    location: _Name
+    databases: tuple[_DatabaseName, ...]
+    key: _NameOrEmpty
     """Name of the source HSM's key that is the encryption protector; empty: service-managed."""
-    resource_group: str = ""
+    resource_group: _TextOrEmpty = ""
     """Empty means the estate's."""
-    vault: str = ""
+    vault: _TextOrEmpty = ""
     """Name of the Key Vault that has `key`; empty means the source HSM."""
-    subscription: str = MAIN
-    stopped: bool = False
+    subscription: _Name = MAIN
+    stopped: _Flag = False
     """Only a managed instance outside failover groups can be stopped."""
-    restoring: tuple[str, ...] = ()
+    restoring: tuple[_DatabaseName, ...] = ()
     """Those of `databases` that stay `Restoring`, as during a migration."""
-    offline: tuple[str, ...] = ()
+    offline: tuple[_DatabaseName, ...] = ()
     """Those of `databases` that stay `Offline`."""
 
     def status_of(self, database: str) -> str:
@@ -120,17 +194,17 @@ class InstanceSpec:
 class VaultSpec:
     """One Key Vault, with its own keys."""
 
-    name: str
-    location: str
+    name: _VaultName
+    location: _Name
     keys: tuple[KeySpec, ...] = ()
-    copy_of: str = ""
+    copy_of: _TextOrEmpty = ""
     """The name of another vault, whose keys this vault also holds."""
-    purge_protection: bool = True
-    uses_roles: bool = False
+    purge_protection: _Flag = True
+    uses_roles: _Flag = False
     """Whether Azure roles grant access, instead of access policies."""
-    private: bool = False
+    private: _Flag = False
     """Whether its firewall is closed, and the managed instances have private endpoints."""
-    untidy: bool = False
+    untidy: _Flag = False
     """Whether a deployer may do everything in it, and another team's application reads secrets."""
 
 
@@ -138,13 +212,13 @@ class VaultSpec:
 class ConsumerSpec:
     """One resource, other than a SQL instance or server, that uses or names a key."""
 
-    name: str
-    location: str
-    key: str
-    resource_group: str = ""
+    name: _Name
+    location: _Name
+    key: _Name
+    resource_group: _NameOrEmpty = ""
     """Empty means the estate's."""
-    subscription: str = MAIN
-    vault: str = ""
+    subscription: _Name = MAIN
+    vault: _NameOrEmpty = ""
     """Name of the Key Vault that has `key`; empty means the source HSM."""
 
 
@@ -152,7 +226,7 @@ class ConsumerSpec:
 class DatabaseSpec(ConsumerSpec):
     """One SQL database with a key of its own. It is placed like its server."""
 
-    server: str = ""
+    server: _Name = ""
     """The name of one of the estate's `sql_servers`."""
 
 
@@ -160,12 +234,12 @@ class DatabaseSpec(ConsumerSpec):
 class GroupSpec:
     """One failover group: the primary holds databases, the secondary gets replicas."""
 
-    name: str
+    name: _Name
     primary: InstanceSpec
-    secondary_name: str
-    secondary_location: str
-    secondary_subscription: str = MAIN
-    secondary_resource_group: str = ""
+    secondary_name: _Name
+    secondary_location: _Name
+    secondary_subscription: _Name = MAIN
+    secondary_resource_group: _NameOrEmpty = ""
 
     @property
     def secondary(self) -> InstanceSpec:
@@ -184,26 +258,26 @@ class GroupSpec:
 class EstateSpec:
     """Everything that `drengine.lab.estate.build` creates."""
 
-    resource_group: str = "contoso-dr"
-    source_hsm: str = "contoso--hsm"
-    location: str = "westeurope"
-    second_region: str = ""
+    resource_group: _Name = "contoso-dr"
+    source_hsm: _HsmName = "contoso--hsm"
+    location: _Name = "westeurope"
+    second_region: _NameOrEmpty = ""
     """The region to which the source HSM is extended; empty for none."""
-    storage_account: str = "contoso-backups"
+    storage_account: _AccountName = "contoso-backups"
     storage_sku: str = "Standard_RAGRS"
-    private_storage: bool = False
+    private_storage: _Flag = False
     """Whether both accounts for backups accept only the HSM and an operator inside the network."""
-    unprotected_storage: bool = False
+    unprotected_storage: _Flag = False
     """Whether both accounts lack their delete lock, soft delete and versioning."""
-    second_storage_account: str = "contoso-restore-points"
+    second_storage_account: _AccountNameOrEmpty = "contoso-restore-points"
     """An account in the paired region with an empty `container`; empty for none."""
-    container: str = "hsm-backups"
-    identity: str = "contoso-dr-identity"
-    custodians: int = 3
-    required: int = 2
-    purge_protection: bool = False
+    container: _Name = "hsm-backups"
+    identity: _Name = "contoso-dr-identity"
+    custodians: Annotated[int, between(3, 10)] = 3
+    required: Annotated[int, between(2, 10)] = 2
+    purge_protection: _Flag = False
     """Whether the source HSM has purge protection."""
-    distinct_materials: int = 0
+    distinct_materials: Annotated[int, between(0, MOST_KEYS)] = 0
     """How many different RSA keys of each size are generated; 0 gives every version its own."""
     keys: tuple[KeySpec, ...] = (
         KeySpec("sqlmi-tde", versions=3),
@@ -233,25 +307,25 @@ class EstateSpec:
     keyed_databases: tuple[DatabaseSpec, ...] = ()
     logic_apps: tuple[ConsumerSpec, ...] = ()
     """They only name their key, and have no access to it."""
-    hsms: int = 1
+    hsms: Annotated[int, between(1, MOST_HSMS)] = 1
     """How many HSMs have these keys and instances: the source and `others`."""
     subscriptions: tuple[SubscriptionSpec, ...] = ()
     """The subscriptions besides `MAIN`."""
-    storage_subscription: str = MAIN
+    storage_subscription: _Name = MAIN
     """The subscription of the account that has the backups."""
-    standby_subscription: str = STANDBY
+    standby_subscription: _Name = STANDBY
     """Where the disaster `standby-apart` puts the standby."""
-    connectivity_subscription: str = ""
+    connectivity_subscription: _NameOrEmpty = ""
     """If set, the source HSM is private, and its hubs, DNS zones and endpoints are there."""
-    dns_subscription: str = ""
+    dns_subscription: _NameOrEmpty = ""
     """If set, the DNS zone with the HSM's hand-written record is there instead."""
-    tags: dict[str, str] = field(default_factory=dict)
+    tags: dict[_Text, _Text] = field(default_factory=dict)
     """The tags of the source HSM."""
     entra_groups: tuple[EntraGroupSpec, ...] = ()
     roles: tuple[RoleSpec, ...] = ()
     """If the operator has an Azure role here, it has no others."""
     locks: tuple[LockSpec, ...] = ()
-    log_workspace: str = ""
+    log_workspace: _NameOrEmpty = ""
     """If set, the source HSM sends its audit log to a workspace of this name in its group."""
 
     @property
@@ -340,16 +414,6 @@ def _convert_value(kind: Any, value: Any) -> Any:
         return tuple(_convert_value(get_args(kind)[0], child) for child in value)
     is_spec_class = isinstance(kind, type) and is_dataclass(kind)
     return kind(**_convert_members(kind, value)) if is_spec_class else value
-
-
-MOST_HSMS: Final = 50
-MOST_SUBSCRIPTIONS: Final = 1000
-MOST_KEYS: Final = 5000
-MOST_INSTANCES: Final = 300
-MOST_VERSIONS: Final = 100
-MOST_DATABASES: Final = 5000
-MOST_CONSUMERS: Final = 1000
-"""The limit for each kind of consumer."""
 
 
 def scaled_estate(

@@ -9,9 +9,8 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_duration
 from drengine.runbook.case import Case
-from drengine.runbook.durations import format_duration
 from drengine.runbook.expressions.evaluate import is_expression, references_in
 from drengine.runbook.expressions.in_words import condition_in_words, role_in_words, text_in_words
 from drengine.runbook.expressions.syntax import Literal, parse_template

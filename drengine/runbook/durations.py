@@ -1,4 +1,4 @@
-"""Read and write durations such as `4h` or `1h30m`."""
+"""Read durations such as `4h` or `1h30m`."""
 
 from __future__ import annotations
 
@@ -37,14 +37,3 @@ def parse_duration(text: str) -> int:
         for amount, (_, unit) in zip(match.groups(), _UNITS, strict=True)
         if amount
     )
-
-
-def format_duration(milliseconds: int) -> str:
-    """Return `milliseconds` as days, hours, minutes and seconds; a fraction is rounded up."""
-    remaining_ms = -(-milliseconds // 1_000) * 1_000
-    text = ""
-    for name, unit in _UNITS:
-        count, remaining_ms = divmod(remaining_ms, unit)
-        if count:
-            text += f"{count}{name}"
-    return text or "0s"

@@ -52,15 +52,7 @@ def recovers(runbook: Runbook, catalogue: Catalogue, load: Callable[[str], Runbo
 
 
 def _may_recover(runbook: Runbook) -> bool:
-    """Return whether the steps of a runbook can make it a recovery.
-
-    They can't if it builds a standby, is `sqlmi-link-group`, or has `recovers: false` and no input
-    `incident_at`.
-    """
-    # Users keep copies of these two released runbooks from before `recovers: false` existed.
-    builds_standby = {"hsm.create", "standby.mark"} <= {step.action for step in runbook.steps}
-    if builds_standby or runbook.name == "sqlmi-link-group":
-        return False
+    """Return false for a runbook that has `recovers: false`, and no input `incident_at`."""
     inputs = {spec.means or name for name, spec in runbook.inputs.items()}
     return runbook.recovers or "incident_at" in inputs
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import re
 import unicodedata
 from collections import OrderedDict
@@ -20,11 +18,12 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from drengine.actions.gate_wording import describe_request
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.cautions import Audience, select_cautions
 from drengine.common.errors import InputError
 from drengine.common.ids import RunId, root_of
-from drengine.common.text import visible
+from drengine.common.text import format_names, visible
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.trust.approval import ApprovalStatement
 from drengine.engine.trust.passkeys import Assertion, Passkey, new_passkey, short_code
@@ -55,8 +54,6 @@ _MAX_PENDING_BYTES: Final = 128 << 20
 
 _MAX_EXPANDED_VALUES: Final = 6
 """A fact with at most this many values is expanded."""
-_MAX_SUMMARY_NAMES: Final = 8
-"""How many names the summary of a collapsed fact lists."""
 
 
 class DecisionPages:
@@ -288,7 +285,7 @@ class DecisionPages:
             beside=pending.unsigned,
             lines=[visible(line) for line in shown.lines(details=True)],
             code=shown.code,
-            challenge=base64.b64encode(pending.challenge).decode(),
+            challenge=encode_base64(pending.challenge),
             credentials=" ".join(pending.keys),
         )
 
@@ -331,7 +328,7 @@ class DecisionPages:
             return self._refuse_not_pending(request)
         credential = fields.get("credential", "")
         parts = ("authenticatorData", "clientDataJSON", "signature")
-        assertion = Assertion(*(_decode_base64(fields.get(name, "")) for name in parts))
+        assertion = Assertion(*(_decode_field(fields.get(name, "")) for name in parts))
         with self._site.store(only_reads=False) as store:
             imported = passkeys.submit_assertion(
                 self._site.home, store, pending, credential, assertion, self._site.reporter
@@ -371,7 +368,7 @@ class DecisionPages:
         """
         try:
             passkey = new_passkey(
-                *(_decode_base64(fields.get(part, "")) for part in ("id", "public", "device"))
+                *(_decode_field(fields.get(part, "")) for part in ("id", "public", "device"))
             )
         except ValueError as error:
             return self._site.refuse(request, 400, f"{error}.")
@@ -445,10 +442,10 @@ def _visible_lines(request: JsonObject) -> list[str]:
     return [visible(line) for line in request_lines(request) if line]
 
 
-def _decode_base64(text: str) -> bytes:
+def _decode_field(text: str) -> bytes:
     try:
-        return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+        return decode_base64(text)
+    except ValueError:
         raise InputError("the browser sent something that is not base64") from None
 
 
@@ -479,9 +476,7 @@ def facts_of(facts: Mapping[str, Any]) -> list[GateFact]:
     for name, value in facts.items():
         leaves = [*_leaf_values(name, value)]
         names = [*dict.fromkeys(str(leaf) for key, leaf in leaves if key == "name")]
-        about = ", ".join(names[:_MAX_SUMMARY_NAMES])
-        if len(names) > _MAX_SUMMARY_NAMES:
-            about += ", …"
+        about = format_names(names)
         gate_facts.append(GateFact(name, value, about, is_open=len(leaves) <= _MAX_EXPANDED_VALUES))
     return gate_facts
 

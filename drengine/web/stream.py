@@ -83,16 +83,11 @@ class _OpenRun:
 
     def advance(self) -> bool:
         """Read the new records and update the parts; return whether open pages need an update."""
-        records = self._follower.advance()
+        records = self._advance_runs()
+        if self._follow_up and self._follow_up.view.root.status.is_over:
+            # It ended after the recovery was read, so the recovery's view lacks its last tasks.
+            records += self._advance_runs()
         view = self._follower.view
-        if self._timeline is None:
-            self._planned = planned_steps(view.plan)
-            with_kit(self._store, view)
-            self._timeline = Events(view.started_ms(), poll_limits(view.plan))
-        for state, record in records:
-            if event := self._timeline.event(state, record):
-                self._add_event(event, record)
-        records += self._advance_follow_up()
         follow_up = self._follow_up.view if self._follow_up else None
         active = follow_up or view
         signal_ids = [signal.id for signal in active.inbox]
@@ -103,6 +98,19 @@ class _OpenRun:
             self._computed_at = time.monotonic()
             has_news = self._store_if_changed(self._compute_parts(follow_up))
         return self._has_clock_changed() or has_news
+
+    def _advance_runs(self) -> list[tuple[RunState, Record]]:
+        """Read the run and then its follow-up run; return their new records."""
+        records = self._follower.advance()
+        view = self._follower.view
+        if self._timeline is None:
+            self._planned = planned_steps(view.plan)
+            with_kit(self._store, view)
+            self._timeline = Events(view.started_ms(), poll_limits(view.plan))
+        for state, record in records:
+            if event := self._timeline.event(state, record):
+                self._add_event(event, record)
+        return records + self._advance_follow_up()
 
     def _advance_follow_up(self) -> list[tuple[RunState, Record]]:
         """Follow the run that protects this recovery, while it is open; return its new records."""

@@ -21,7 +21,8 @@
     if (asClock) return `${pad(Math.floor(all / 3600))}:${pad(minutes)}:${pad(seconds)}`;
     if (days) return `${days}d` + (hours ? `${pad(hours)}h` : "");
     if (hours) return `${hours}h` + (minutes ? `${pad(minutes)}m` : "");
-    return minutes ? `${minutes}m` + (seconds ? `${pad(seconds)}s` : "") : `${seconds}s`;
+    if (minutes) return seconds ? `${minutes}m${pad(seconds)}s` : `${minutes} min`;
+    return `${seconds}s`;
   };
 
   const tick = () => {

@@ -39,7 +39,7 @@ def run(**steps: StepState) -> Any:
     """Return a recovery that began with the incident; steps that are not given are pending."""
     known = {name: steps.get(name, StepState(name)) for name in ("approve", "make", "sql")}
     root = SimpleNamespace(
-        first_record={"inputs": INPUTS, "path": []},
+        first_record={"inputs": INPUTS, "path": [], "actions": {}},
         steps=known,
         created_ms=instant_ms(BEGAN),
         lost_again_ms=None,
@@ -101,7 +101,7 @@ def test_a_resumed_repair_says_that_its_deadline_may_be_that_of_an_earlier_outag
 def test_a_plan_says_how_late_the_key_is_and_who_is_needed():
     told = heal_lines(estimate_for_plan({"key_path": PATH}, INPUTS, [], NOW))
     assert "in about 22 min (2 min of that waiting for people)" in told[0]
-    assert "02:30 UTC: 20m00s left. Expected to be about 2 min late" in told[1]
+    assert "02:30 UTC: 20 min left. Expected to be about 2 min late" in told[1]
     assert "do not fail over, restart or scale" in told[1]
     assert told[2] == "People needed until then, in this order: incident-commander (approve)"
 

@@ -117,7 +117,8 @@ def commands(page):
 )
 def test_it_plans_the_same_again_and_calls_no_hsm_lost(planned, page, runbook, run_class, again):
     inputs = {"source_hsm": "old", **({"incident_at": ""} if "recover " in again else {})}
-    run, _ = planned(runbook=runbook, run_class=run_class, summary={}, inputs=inputs)
+    steps = (*STEPS, "upload-domain", "restore")
+    run, _ = planned(steps, runbook=runbook, run_class=run_class, summary={}, inputs=inputs)
     found = page(run.run)
     assert commands(found)[-1] == f"drengine {again}"
     assert "<b>HSM</b>old" in found

@@ -135,7 +135,7 @@ def test_of_a_practice_the_hsm_is_shown_that_is_left(command, story):
     begun.now_ms += HOUR_MS
     begun.tell(*done("create-hsm"))
     shown = click.unstyle(command("status").out)
-    assert re.search(r"contoso-hsm2 may hold keys to practise with: 1h\d\dm old", shown)
+    assert re.search(r"contoso-hsm2 may hold keys to practise with: 1h(\d\dm)? old", shown)
 
 
 def test_after_a_kill_it_is_said_that_resume_cleans_up(command, rehearsal):

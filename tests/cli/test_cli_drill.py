@@ -100,7 +100,7 @@ def test_the_rebuild_uses_the_shorter_creation_and_prints_the_command_for_the_lo
 @pytest.mark.parametrize(
     ("after_loss_ms", "inaccessible_ms", "said"),
     [
-        (1_800_000, 1_500_000, "after 30m00s (simulated), within"),
+        (1_800_000, 1_500_000, "after 30 min (simulated), within"),
         (1_824_000, 1_524_000, "after 30m24s (simulated), past"),
         (2_100_000, None, "before any database"),
     ],
@@ -202,6 +202,6 @@ def test_the_time_of_a_recovery_leaves_out_building_the_lab_and_sealing(
 ) -> None:
     result = replace(RECOVERED, seconds=36.1, run_seconds=21.04, simulated_ms=1_500_000)
     monkeypatch.setattr(drill, "run_drill", lambda _request, _watching: result)
-    assert "recovered in 25m00s (simulated time)\n" in command("drill").out
+    assert "recovered in 25 min (simulated time)\n" in command("drill").out
     told = command("drill", "-o", "json").document
     assert (told["seconds"], told["run_seconds"]) == (36.1, 21.0)

@@ -54,7 +54,7 @@ def refused(incident_at):
 def test_a_local_time_taken_for_utc_is_refused_with_the_time_that_was_meant(zone):
     zone("Europe/Berlin")
     error = refused("2026-11-22T10:45:00Z")
-    assert "45m in the future: 2026-11-22T10:45:00Z (2026-11-22 11:45 CET here)" in error.message
+    assert "45 min in the future: 2026-11-22T10:45:00Z (2026-11-22 11:45 CET here)" in error.message
     assert "it is now 2026-11-22T10:00:00Z (2026-11-22 11:00 CET here)" in error.message
     assert error.hint.endswith("--input incident_at=2026-11-22T09:45:00Z")
 

@@ -503,7 +503,7 @@ def test_nobody_is_waited_for_once_a_run_is_cancelled(command, story):
     story(ago_ms=3_600_000).asks()
     (line,) = [text for text in command("status").out.splitlines() if " declare " in text]
     assert "awaits approval" in line
-    assert "1h0" in line
+    assert " 1h " in line
     assert command("cancel", RUN, "--reason", "wrong region").code == 0
     (line,) = [text for text in command("status").out.splitlines() if " declare " in text]
     assert line.split() == ["⏸", "declare", "left", "undecided"]

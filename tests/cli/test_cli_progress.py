@@ -43,8 +43,8 @@ def test_what_takes_long_gives_a_sign_of_life_every_five_minutes(story, capsys):
         recorded.tell(POLLED)
     alive = [line for line in lines_of(recorded, capsys) if "still running" in line]
     assert len(alive) == 2
-    assert "create-hsm: still running after 5m00s: InProgress" in alive[0]
-    assert "create-hsm: still running after 10m00s: InProgress" in alive[1]
+    assert "create-hsm: still running after 5 min: InProgress" in alive[0]
+    assert "create-hsm: still running after 10 min: InProgress" in alive[1]
 
 
 def test_a_poll_that_failed_is_said_at_once_with_how_long_it_is_asked_again(story, capsys):
@@ -57,12 +57,12 @@ def test_a_poll_that_failed_is_said_at_once_with_how_long_it_is_asked_again(stor
     }
     run.tell((R.OPERATION_POLLED, silent), (R.OPERATION_POLLED, silent))
     (line,) = [line for line in lines_of(run, capsys) if "503" in line]
-    assert re.search(r"create-hsm: retrying for (9m5.|10m00)s at most, state not known", line)
+    assert re.search(r"create-hsm: retrying for (9m5.s|10 min) at most, state not known", line)
     view = read_run(run.store, run.run)
     view.owner = "a process"
     until_ms = silent["unread_until"]
     (row,) = [each for each in board(view, until_ms - 120_000) if each.step == "create-hsm"]
-    assert (row.word, row.note) == ("not known", "retrying for 2m00s at most: got 503")
+    assert (row.word, row.note) == ("not known", "retrying for 2 min at most: got 503")
 
 
 def test_what_is_not_yet_as_it_must_be_is_named(story, capsys):
@@ -74,7 +74,7 @@ def test_what_is_not_yet_as_it_must_be_is_named(story, capsys):
     ]
     recorded.tell((R.VERIFY_MISSED, {**STEP, "findings": findings, "not_before": 0}))
     last = lines_of(recorded, capsys)[-1]
-    assert last.endswith("create-hsm: still checking after 6m00s: hr is Inaccessible")
+    assert last.endswith("create-hsm: still checking after 6 min: hr is Inaccessible")
 
 
 def test_a_step_of_several_sends_says_that_the_next_follows(story, capsys):
@@ -158,7 +158,7 @@ def test_a_look_that_fails_for_another_reason_is_told_at_once(story, capsys):
     assert [line.partition("yet after ")[2] for line in lines] == [
         "15s: 403 forbidden; checking again",
         "45s: the firewall refused; checking again",
-        "1m00s: 403 forbidden; checking again",
+        "1 min: 403 forbidden; checking again",
     ]
 
 
@@ -255,8 +255,8 @@ def test_what_is_tried_again_until_it_passes_is_told_once_and_then_now_and_then(
         recorded.now_ms += 10_000
     lines = [line for line in lines_of(recorded, capsys) if "create-hsm" in line]
     assert len(lines) == 3, "that it began, the first failure, and one five minutes later"
-    assert "create-hsm: cannot continue yet, retrying for 15m00s at most: reading" in lines[1]
-    assert "for 10m00s at most" in lines[2]
+    assert "create-hsm: cannot continue yet, retrying for 15 min at most: reading" in lines[1]
+    assert "for 10 min at most" in lines[2]
 
 
 def test_records_keep_their_order_after_the_clock_was_set_back(story):

@@ -39,6 +39,7 @@ def checked(story):
     """A home in which a check has found that the container is full, and has taken an inventory."""
     told = story(
         steps=("backup", "inventory"),
+        actions={"backup": "readiness.check", "inventory": "readiness.inventory"},
         runbook={"name": "mhsm-backup-readiness"},
         inputs={"source_hsm": "contoso-hsm"},
     )
@@ -140,7 +141,7 @@ def test_a_copy_that_a_rehearsal_has_left_is_told_with_the_command_that_removes_
 def test_an_hsm_whose_only_check_was_cancelled_is_no_longer_told_of(command, story):
     run = "r-00000000000b"
     runbook, inputs = {"name": "mhsm-backup-readiness"}, {"source_hsm": "contosso-hsm"}
-    story(run, steps=("backup",), runbook=runbook, inputs=inputs)
+    story(run, steps=("check",), runbook=runbook, inputs=inputs)
     assert "contosso-hsm" in command("ready").out
     command("cancel", run, "--reason", "a wrong name")
     ended = command("ready")

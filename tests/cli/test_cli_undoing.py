@@ -307,8 +307,8 @@ def test_watch_and_status_say_of_a_run_that_finished_whether_its_objective_was_m
     assert (shown.code, f"Verdict: {Facts.verdict}" in shown.out) == (0, True)
     assert ("⚠ recovered, objective missed" if late else "✓ finished") in shown.out
     assert ("  It isn't known whether the RTO was met: no one named" in shown.out) is not late
-    assert ("RTO 4h00m: not known if met, it took 6h00m or less" in shown.out) is not late
-    assert ("150% (6h00m) MISSED" in shown.out) is late
+    assert ("RTO 4h: not known if met, it took 6h or less" in shown.out) is not late
+    assert ("150% (6h) MISSED" in shown.out) is late
     assert shown.out == ended.out
     assert command("status", "-o", "json").document["verdict"] == Facts.verdict
 
@@ -332,7 +332,7 @@ def test_status_shows_no_tick_for_a_run_that_finished_and_did_not_recover(
     run.store.release(lease)
     lines = command("status").out.splitlines()
     assert lines[1].startswith("✗ not recovered")
-    assert "RTO 4h00m: no recovery time" in lines[1]
+    assert "RTO 4h: no recovery time" in lines[1]
     assert command("status", "--all").out.splitlines()[1] == "  ✗ not recovered"
     assert lines[lines.index("Verdict: not recovered") + 1] == "  2 of 4 keys are missing"
 

@@ -249,8 +249,8 @@ def test_d_shows_the_details_and_asks_again(night):
 @pytest.mark.parametrize(
     ("minutes_ahead", "expected"),
     [
-        (120.9, "the clock of olga is at least 2h00m ahead of this machine's"),
-        (-20, "this machine's clock is 20m00s ahead of the operator's"),
+        (120.9, "the clock of olga is at least 2h ahead of this machine's"),
+        (-20, "this machine's clock is 20 min ahead of the operator's"),
         (14, "Sent by olga less than a minute ago."),
     ],
 )

@@ -21,7 +21,7 @@ from replay.promised.story import (
     plain_environment,
     to_the_gate,
 )
-from support.brokers import Redis
+from support.brokers import RabbitMQ, Redis
 
 from drengine.lab import commands
 
@@ -30,6 +30,9 @@ RUNS = 5
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)  # 40 s when nobody else uses the machine
+@pytest.mark.parametrize(
+    "fleet", [RabbitMQ, pytest.param(Redis, marks=pytest.mark.long)], indirect=True
+)
 def test_runs_end_once_although_a_worker_is_killed_and_the_queue_is_lost(fleet):
     plans = fleet.plans(RUNS)
     first, *_ = [fleet.start(f"worker-{number}") for number in range(3)]

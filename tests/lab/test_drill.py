@@ -154,7 +154,7 @@ def check_output(said: str, folder: Path) -> None:
     assert steps == sorted(steps), "each step ends after the one before"
     ending = lines[lines.index(verdict) :]
     assert len(ending) <= 8
-    assert len(re.findall(r"\d+m\d+s", " ".join(ending))) == 1
+    assert len(re.findall(r"\d+m\d+s|after \d+ min", " ".join(ending))) == 1
     assert "within Azure's 30 min limit" in said
     assert "New URI https://contoso--hsm-new.managedhsm.azure.net/keys/sqlmi-tde/" in said
     assert re.search(r"assumes that Azure accepts.* probably miss", said)

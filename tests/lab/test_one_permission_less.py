@@ -57,6 +57,9 @@ NOT_NEEDED = {
     "Microsoft.ResourceGraph/resources/action": "no role has it: a query shows what may be read",
     "Microsoft.KeyVault/checkMhsmNameAvailability/action": "the lists of HSMs are read instead",
     "Microsoft.KeyVault/locations/deletedManagedHSMs/read": "the list of deleted HSMs has it, too",
+    "Microsoft.ManagedIdentity/userAssignedIdentities/read": "an inventory keeps the earlier ones",
+    "Microsoft.Resources/subscriptions/resourceGroups/read": "an inventory keeps the earlier ones",
+    "Microsoft.PolicyInsights/checkPolicyRestrictions/action": "it only foretells a refusal",
 }
 
 

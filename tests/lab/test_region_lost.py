@@ -47,6 +47,7 @@ class RegionLost(drill._Stage):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_a_rebuild_after_the_loss_of_a_region_ends_and_asks_for_the_failover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -47,6 +47,7 @@ def test_a_bank_recovers_and_its_evidence_holds_every_key(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.timeout(400)
+@pytest.mark.long
 def test_an_inventory_of_150_instances_keeps_within_azures_budget(tmp_path: Path) -> None:
     home, out = tmp_path / "lab", tmp_path / "inventory.json"
     estate = replace(scaled_estate(keys=80, instances=150, databases=100), distinct_materials=1)

@@ -16,6 +16,7 @@ from drengine.ceremony.crypto.shamir import PRIME, ShamirShare, recover
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.domain import inspect_restore_blob, parse_security_domain
 from drengine.ceremony.documents.encoding import KeyAgreement, parse_jwe
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import CeremonyError, DomainError, InputFileError
 
 pytestmark = pytest.mark.expensive
@@ -204,4 +205,4 @@ def test_base64url_text_that_is_read_is_the_one_that_would_be_written(text):
         data = encoding.decode_base64url(text, "it")
     except CeremonyError:
         return
-    assert encoding.encode_base64url(data) == text
+    assert encode_base64url(data) == text

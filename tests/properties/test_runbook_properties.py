@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from drengine.common.canonical_json import Json, canonical, plain
 from drengine.common.errors import DrError, ExpressionError, RunbookError
-from drengine.runbook.durations import format_duration, parse_duration
+from drengine.common.text import format_duration
+from drengine.runbook.durations import parse_duration
 from drengine.runbook.expressions.evaluate import evaluate, references, resolve
 from drengine.runbook.expressions.syntax import FUNCTIONS
 from drengine.runbook.input_types import MistypedInput, typed_value
@@ -153,8 +154,9 @@ def test_resolving_never_evaluates_what_it_found(value: Json) -> None:
 
 @settings(SLOW_MACHINE)
 @given(st.integers(0, 9_999 * 86_400 + 86_399))
-def test_durations_come_back(seconds: int) -> None:
-    assert parse_duration(format_duration(seconds * 1_000)) == seconds * 1_000
+def test_durations_come_back_without_what_is_below_their_second_unit(seconds: int) -> None:
+    unit = max(lower for least, lower in ((0, 1), (3_600, 60), (86_400, 3_600)) if seconds >= least)
+    assert parse_duration(format_duration(seconds * 1_000)) == seconds // unit * unit * 1_000
 
 
 @settings(SLOW_MACHINE)

@@ -26,13 +26,17 @@ def test_an_open_alarm_is_not_sent_again_and_gets_its_all_clear(release, tmp_pat
     with open_job(ROOT, tmp_path) as job:
         assert job.run() == []
         job.cause_outages()
-        # Each lab has a subscription and key versions of its own.
+        # Each lab has a tenant, a subscription and key versions of its own.
         here = f"/subscriptions/{job.story.lab['subscription']}/"
         sample = json.loads((PLACE / release / FILE).read_text())
         present = json.loads(job.state_file.read_text())
         if "stamp" in sample:  # an old state is stale, and its alarms are sent again
             sample["stamp"] = present["stamp"]
         stored = json.dumps(sample)
+        scope = "tenant"
+        if "tenant" in sample:  # its incidents' keys have the tenant's id
+            stored = stored.replace(sample["tenant"], present["tenant"])
+            scope = f"tenant-{present['tenant']}"
         for old, new in zip(list_versions(sample), list_versions(present), strict=True):
             stored = stored.replace(old, new)
         job.state_file.write_text(re.sub("/subscriptions/[^/]+/", here, stored))
@@ -40,4 +44,4 @@ def test_an_open_alarm_is_not_sent_again_and_gets_its_all_clear(release, tmp_pat
         job.story.operator.json("lab", "disaster", "vault-back", "--target", SILENT)
         assert job.run() == ["probe.usable"]
         key = job.hook.events[0]["data"]["incident"]
-        assert key == f"drengine-lab-scan-tenant/vault/{SILENT}/silent-store"
+        assert key == f"drengine-lab-scan-{scope}/vault/{SILENT}/silent-store"

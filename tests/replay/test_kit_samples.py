@@ -15,9 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
-import jinja2
 import pytest
-from replay.promised import samples
 from replay.promised.comparing import shape_breaches
 from replay.promised.kit_samples import ANSWERED_GATE, ARCHIVE, READINGS, WITH_KIT
 from replay.promised.kit_story import FOLLOW_UP_GATES, OWN_STEP
@@ -30,7 +28,7 @@ from support import webhook
 from support.card import commands_on, text_of_page
 
 from drengine.actions.lookup.inventory import parse_inventory
-from drengine.evidence.report import pdf, render
+from drengine.evidence.report import pdf
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT
 from drengine.host.sign_in import SignIn
@@ -203,15 +201,6 @@ def test_a_signed_recovery_plan_is_outdated_by_nothing_but_new_steps_of_shipped_
     assert plan.approval.by == "olga"
     assert changed <= {"runbooks"}
     assert plan.substance["runbooks"]["own"] == signed["runbooks"]["own"]
-
-
-def test_the_plan_s_template_of_that_time_gets_all_that_it_uses(kit, tmp_path, monkeypatch):
-    """Whoever has changed a template keeps it, and an unknown name in it is an error."""
-    environment = render._environment(is_html=True)
-    for release in WITH_KIT:
-        templates = samples.unpack(PLACE / release, tmp_path / release) / "templates"
-        monkeypatch.setattr(environment, "loader", jinja2.FileSystemLoader(templates))
-        assert kit.version.words in read_plan(kit, HSM).html()
 
 
 @pytest.mark.slow

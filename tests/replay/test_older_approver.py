@@ -1,4 +1,4 @@
-"""A colleague with release 0.5.0 reads and approves a run that has noted an undelete by hand."""
+"""A colleague with the previous release approves a run that has noted an undelete by hand."""
 
 from __future__ import annotations
 
@@ -10,13 +10,11 @@ from pathlib import Path
 import pytest
 from replay.promised.kit_story import FIRST_GATE, UNLOCK, told_with_a_kit
 from replay.promised.program import ROOT, Program
-from replay.promised.release import released_code, why_not
+from replay.promised.release import NEWEST, released_code, why_not
 from replay.promised.story import SOURCE
 from support.lab_keys import ask_arm_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
-
-RELEASE = "033d74b4"
 
 
 def undelete_by_hand(story):
@@ -33,11 +31,11 @@ def undelete_by_hand(story):
 
 @pytest.mark.long
 def test_an_older_release_approves_after_an_undelete_by_hand_and_the_evidence_verifies():
-    if reason := why_not(RELEASE):
+    if reason := why_not(NEWEST):
         pytest.skip(reason)
     with (
         tempfile.TemporaryDirectory(prefix="older-") as folder,
-        released_code(RELEASE) as root,
+        released_code(NEWEST) as root,
         told_with_a_kit(ROOT, Path(folder)) as story,
         closing(Program(root, story.folder, story.program.environment)) as older,
         closing(Program(ROOT, story.folder, story.program.environment)) as olga,
@@ -62,8 +60,8 @@ def test_an_older_release_approves_after_an_undelete_by_hand_and_the_evidence_ve
         laptop.approve("ines", request)
         story.set_speed()
         while not olga.has_ended(within_seconds=1):
-            for later in story.requests("ines").values():
-                story._approve_if_still_open("ines", later)
+            for later in laptop.requests("ines").values():
+                laptop._approve_if_still_open("ines", later)
         result, _ = olga.final_result()
 
         (work,) = result["outside_work"]

@@ -1,8 +1,8 @@
-"""What a release offered is offered still: a whole recovery with today's code is held to its list.
+"""A program that follows the newest release's manual keeps working.
 
-The list of each release is in `<commit>/offers`, made by that release's own code (see
-`promised`). Something more is no breach. Where this fails, the change breaks a script, a
-document or a template that somebody has: keep the old way working beside the new one.
+A whole recovery with today's code is held to the list in `offers/`, which that release's own code
+made (see `promised`). Something more is no breach. Where this fails, the change breaks a script or
+a runbook that somebody has. If users gain from that, name it in `WITHDRAWN`.
 """
 
 from __future__ import annotations
@@ -20,25 +20,16 @@ from replay.promised.comparing import breaches, shape_breaches
 from replay.promised.kit_story import tell_with_a_kit, told_with_a_kit
 from replay.promised.listing import broken, offered_by_a_run, offered_without_a_run, read_list
 from replay.promised.program import ROOT
-from replay.promised.release import PLACE, RELEASED
+from replay.promised.release import OFFERS
 from replay.promised.story import open_story
 
 pytestmark = pytest.mark.expensive
 
-WITHDRAWN = {
-    # The daily job may no longer restore.
-    "runbooks > mhsm-backup-readiness > inputs > check_restore > default was True and is False",
-    # The failover's action lists that task.
-    "runbooks > sqlmi-lost-primary > steps > find-lost-writes is missing",
-    # The record serves managers, so a bundle has no page of its own for them.
-    "bundle: reports/executive.html is missing",
-    "template files: executive.html.j2 is missing",
-    "templates > executive.html.j2 is missing",
-    "template variables > appearance.brief_reasons is missing",
-    "template variables > appearance.brief_reasons[] is missing",
-    "template variables > news is missing",
-}
-"""The breaches that users gain from. Each has its step on the upgrade page."""
+WITHDRAWN: set[str] = set()
+"""The breaches that users gain from. Each has its upgrade step in the changelog.
+
+Empty this after a release has replaced the list.
+"""
 
 UNTOLD = {
     "actions none": "needs a run without any deviation, and the played one is late",
@@ -87,11 +78,8 @@ def today() -> Iterator[Told]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # two whole recoveries
-def test_everything_that_a_release_offered_is_offered_still(today):
-    """One test for all releases, so that parallel workers don't each repeat today's recovery."""
-    found = {one: broken(read_list(PLACE / one / "offers"), today.listed) for one in RELEASED}
-    found = {one: [row for row in rows if row not in WITHDRAWN] for one, rows in found.items()}
-    assert found == {one: [] for one in RELEASED}
+def test_everything_that_the_release_offered_is_offered_still(today):
+    assert [row for row in broken(read_list(OFFERS), today.listed) if row not in WITHDRAWN] == []
 
 
 @pytest.mark.slow
@@ -106,15 +94,9 @@ def test_the_json_of_every_command_is_listed_or_it_is_said_why_not(today):
     assert silent == set(UNTOLD)
 
 
-def test_there_is_a_list_of_each_release():
-    first = {"c56006c", "7725837a", "8990b2c6", "2d533f87"}
-    later = {"28010a17", "033d74b4", "44705ecc", "8caab9ba", "b53c7119", "7a907d81"}
-    assert {*first, *later} <= set(RELEASED)
-
-
-@pytest.mark.parametrize("release", RELEASED)
-def test_an_entry_that_is_gone_is_noticed_in_every_section(release):
-    old = read_list(PLACE / release / "offers")
+def test_an_entry_that_is_gone_is_noticed_in_every_section():
+    old = read_list(OFFERS)
+    assert {"commands", "results", "runbooks"} <= old.keys()
     assert broken(old, old) == []
     for section, offered in old.items():
         lacking = copy.deepcopy(old)

@@ -21,6 +21,7 @@ from support.lab_speed import fast_once_resumed
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 REBUILD = ("hsm.create", "hsm.domain.upload", "hsm.restore")
+WITH_REPAIRS = sorted({*WITH_KIT} - {"8990b2c6", "2d533f87", "28010a17"})
 UNDELETE_AND_RESEED = ("hsm.recover", "sql.database.delete", "sql.group.create")
 
 
@@ -65,8 +66,8 @@ def test_a_recovery_at_its_first_gate_continues_until_the_estate_is_protected(re
 
 
 @pytest.mark.parametrize("release", older_ones_long(WITH_KIT))
-def test_a_follow_up_run_reseeds_with_the_approvals_that_a_release_sent(release, folder):
-    """The approvals are bound to the facts of the gates, so today's code must read the same."""
+def test_a_follow_up_run_that_was_approved_with_a_release_reseeds_once(release, folder):
+    """A gate whose facts have another form today asks again."""
     with released_code(release) as root, told_with_a_kit(root, folder) as story:
         story.create_kit()
         story.lose_hsm()
@@ -74,7 +75,8 @@ def test_a_follow_up_run_reseeds_with_the_approvals_that_a_release_sent(release,
         for request in story.requests("ines").values():
             story.approve("ines", request)
     with told_with_a_kit(ROOT, folder) as later:
-        ended = later.say("olga", "resume", waiting["run"], *UNLOCK)
+        later.recover()
+        ended = later.say("olga", "status", waiting["run"])
         assert (ended["status"], ended["protection"]) == ("finished", "protected")
         assert later.count_effects(UNDELETE_AND_RESEED) == dict.fromkeys(UNDELETE_AND_RESEED, 1)
 
@@ -92,9 +94,7 @@ def test_a_retirement_deletes_its_key_with_one_approval_from_each_version(releas
         assert later.count_effects(["hsm.key.delete"]) == {"hsm.key.delete": 1}
 
 
-@pytest.mark.parametrize(
-    "release", older_ones_long(["033d74b4", "44705ecc", "8caab9ba", "b53c7119", "7a907d81"])
-)
+@pytest.mark.parametrize("release", older_ones_long(WITH_REPAIRS))
 def test_a_triage_assigns_the_roles_that_were_approved_with_a_release(release, folder):
     with released_code(release) as root, told_with_a_kit(root, folder) as story:
         story.create_kit()

@@ -5,22 +5,31 @@ Nothing here needs a lab; its clock lies among the samples, and stands still at 
 
 from __future__ import annotations
 
+import gzip
+import json
 import shutil
 import subprocess
 import sys
 import tarfile
 from contextlib import closing
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 from replay.promised.program import ROOT, Program
 from replay.promised.release import PLACE, RELEASED
 from replay.promised.samples import ARCHIVE, SECRET, unpack
-from replay.promised.story import GATE, plain_environment
+from replay.promised.story import GATE, SOURCE, TARGET, plain_environment
 
+from drengine.actions import registry
+from drengine.common.errors import RunbookError
+from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.verify_bundle import verify_bundle
 from drengine.evidence.operations.verify import verify_incident
+from drengine.host.runbooks.library import Document, Library
+from drengine.runbook.types.plan import Plan
+from drengine.runs.plans.past_run import past_lineage, past_run
 
 pytestmark = pytest.mark.expensive
 
@@ -121,6 +130,31 @@ def test_the_folder_of_an_incident_verifies_by_every_later_build(tmp_path):
         packed.extractall(tmp_path, filter="data")
     check = verify_incident(tmp_path / "incident", tmp_path / "trust", accept_unsigned=True)
     assert (check.problems, [run.sealer for run in check.runs.values()]) == ([], ["olga", "olga"])
+
+
+@pytest.mark.parametrize("release", RELEASED)
+def test_a_finished_run_has_its_steps_and_lineage_although_no_action_is_known(
+    release, tmp_path, monkeypatch
+):
+    folder = unpack(PLACE / release, tmp_path)
+    with closing(Program(ROOT, folder, plain_environment(folder))) as program:
+        words = (folder / "export", "--take-over", "its host burned")
+        run = program.json("journal", "import", *words, env={"DRENGINE_HOME": str(folder / "home")})
+    monkeypatch.setattr(registry, "CATALOGUE", replace(registry.CATALOGUE, actions={}))
+    with SqliteStore(folder / "home") as store:
+        assert past_run(store, run["run"]).by_action["hsm.restore"].status == "succeeded"
+        lineage = past_lineage(store, TARGET)
+    assert SOURCE in lineage.names(TARGET)
+    assert len(lineage.restore_points) == 1
+
+
+def test_an_old_parameter_stops_a_new_plan_but_not_a_stored_one():
+    stored = json.loads(gzip.decompress((PLACE / "2d533f87" / "plan.json.gz").read_bytes()))
+    part = Plan.from_json(stored).root
+    library = Library(registry.CATALOGUE)
+    assert library.from_part(part).name == "mhsm-full-recovery"
+    with pytest.raises(RunbookError, match="region_lost_with"):
+        library.load(Document("copy.yaml", part.runbook_text.encode()))
 
 
 @pytest.mark.parametrize("release", RELEASED)

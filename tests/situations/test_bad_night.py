@@ -43,9 +43,7 @@ def test_a_group_and_a_lone_instance_are_geo_restored_after_sql_refuses_the_key(
         (page,) = night.home.folder.glob("incidents/*/record.html")
         record = " ".join(page.read_text().split())
         for source, database in (("mi-we", "sales"), ("mi-lone", "hr")):
-            lost = (
-                rf"writes after \S+ to {database} of {source} \(geo-restored to {source}-restored"
-            )
+            lost = rf"writes [^(]+ to {database} of {source} \(geo-restored to {source}-restored"
             assert re.search(lost, record)
         assert all(name in record for name in (("ines", "cleo") if has_kit else ("person1",)))
 

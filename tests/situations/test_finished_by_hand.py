@@ -98,6 +98,7 @@ def assert_one_package_tells_who_did_what(night, record, verified):
     assert night.incident_states() == ["protected"]
 
 
+@pytest.mark.long
 def test_an_undelete_is_cancelled_and_people_revalidate_the_databases(tmp_path):
     with CancelledNight.in_lab(tmp_path) as night:
         night.begin_and_cancel("hsm-deleted", "hsm.recover")
@@ -123,12 +124,13 @@ def test_a_rebuild_is_cancelled_after_its_upload_and_people_restore_the_keys(tmp
         night.begin_and_cancel("hsm-purged", "hsm.domain.upload")
         commands.advance_clock(night.lab, 900)
         estate = commands.status(night.lab)
+        backup = night.views()[0].root.first_record["inputs"]["backup"]
         storage = "--storage-account-name {account} --blob-container-name {container}"
         place = (
             f"--hsm-name {HSM} {storage.format(**estate['storage'])} --use-managed-identity true"
         )
         night.az(f"az keyvault backup start {place}")
-        night.az(f"az keyvault restore start {place} --backup-folder {estate['backup']['folder']}")
+        night.az(f"az keyvault restore start {place} --backup-folder {backup}")
         commands.advance_clock(night.lab, 900)
 
         record, verified = night.close()
@@ -140,7 +142,7 @@ def test_a_rebuild_is_cancelled_after_its_upload_and_people_restore_the_keys(tmp
         ] * 3
         assert "Keys of ada and ben" in record
         assert "someone restored them outside drengine" in record
-        assert f"every key of the backup {estate['backup']['folder']}" in record
+        assert f"every key of the backup {backup}" in record
 
 
 @pytest.mark.long

@@ -62,6 +62,7 @@ def facts_of(result: Any) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.long
 def test_an_hsm_without_another_region_is_rebuilt_before_the_group_fails_over(hold: Any) -> None:
     result, sent = hold(RUNBOOK)
     assert (result.exit_code, result.verdict, result.problems) == (0, "recovered", ())

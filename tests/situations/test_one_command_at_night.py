@@ -90,6 +90,7 @@ def test_a_runbook_with_the_recovery_as_its_child_ends_protected(night):
     assert night.counts() == (7, 0)
 
 
+@pytest.mark.long
 def test_a_takeover_takes_two_commands(night):
     commands.disaster(night.lab, "standby-built")
     night.protect("offline")

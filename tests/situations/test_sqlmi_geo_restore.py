@@ -15,7 +15,7 @@ import pytest
 from support import launcher
 from support.lab_keys import ask_arm, ask_arm_as
 
-from drengine.common.times import HOUR_MS, instant_ms, utc_text
+from drengine.common.times import utc_text
 from drengine.estate.consumers.restored_from import restored_from, source_name
 from drengine.lab import commands
 from drengine.lab.spec import EstateSpec, GroupSpec, InstanceSpec, KeySpec, VaultSpec
@@ -82,7 +82,7 @@ class Estate:
         return done
 
     def plan(self, run_class="incident", source="mi", target="spare", **inputs):
-        inputs |= {"source_instance": self.id_of(source), "incident_at": self.incident_at}
+        inputs = {"source_instance": self.id_of(source), "incident_at": self.incident_at} | inputs
         inputs |= {"target_instance": self.id_of(target)} if target else {}
         options = [f"--input={name}={value}" for name, value in inputs.items()]
         plan = ("plan", "sqlmi-geo-restore", "--class", run_class, "--out", "plan.json")
@@ -127,6 +127,7 @@ def build(tmp_path):
     commands.down(tmp_path / "estate" / "lab")
 
 
+@pytest.mark.long
 def test_without_an_inventory_a_lost_instance_is_restored_on_one_that_people_create(build):
     estate = build(ON_HSM, forgotten_key=True)  # `sales` is still under the key's older version
     subnet = estate.read("spare")["properties"]["subnetId"]
@@ -170,6 +171,7 @@ def test_a_source_that_returns_after_the_approvals_makes_the_gate_ask_again(buil
     assert estate.restores == {"spare/databases/hr": 1, "spare/databases/sales": 1}
 
 
+@pytest.mark.long
 def test_if_sql_wants_the_old_address_the_restore_fails_and_waiting_still_works(build):
     estate = build(on_vaults(uses_roles=False), backup_key_match="uri")
     estate.suffer(f"region-lost {LOST}")
@@ -202,14 +204,15 @@ def test_a_target_in_use_keeps_its_database_and_its_protector(build):
     assert estate.read("spare/encryptionProtector/current") == protector
 
 
-def test_hours_after_the_loss_the_lost_writes_still_begin_an_hour_before_it(build):
+@pytest.mark.long
+def test_hours_after_the_loss_an_incident_that_began_now_dates_no_lost_writes(build):
     estate = build(ONE_DATABASE)
     commands.advance_clock(estate.home, 10 * 3600)
-    run = estate.start(databases="hr")
+    run = estate.start(databases="hr", incident_at="now")
     estate.approve(run)
     screen = estate.run("resume", run).stdout
-    (since,) = re.findall(r"any writes after (\S+)", screen)
-    assert instant_ms(estate.incident_at) - instant_ms(since) == pytest.approx(HOUR_MS, abs=1000)
+    (lost,) = re.findall(r"any writes (.+?) to hr", " ".join(screen.split()))
+    assert not re.search(r"\d", lost)
 
 
 def test_the_plan_names_a_missing_permission_and_a_stopped_target_is_to_be_started(build):

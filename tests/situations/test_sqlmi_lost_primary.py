@@ -161,6 +161,7 @@ def finish(operator, exit_code=0):
     return " ".join(operator.said.split())
 
 
+@pytest.mark.long
 def test_a_group_with_two_vaults_fails_over_at_once_and_comes_home(build):
     estate = build(TWO_VAULTS)
     estate.suffer(f"region-lost {LOST}")
@@ -176,6 +177,7 @@ def test_a_group_with_two_vaults_fails_over_at_once_and_comes_home(build):
     assert "Fail back" not in finish(estate.recover(), exit_code=3)
 
 
+@pytest.mark.long
 def test_a_vault_in_the_lost_region_must_respond_before_a_failover_is_offered(build):
     estate = build(SHARED_VAULT)
     estate.suffer(f"region-lost {LOST}")

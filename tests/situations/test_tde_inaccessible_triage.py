@@ -134,6 +134,7 @@ def test_a_temporary_role_recovers_a_key_and_the_gate_asks_again_for_what_that_r
 
 
 @pytest.mark.usefixtures("_repair")
+@pytest.mark.long
 def test_a_key_that_a_temporary_role_finds_purged_gets_a_whole_restore_command(hold, monkeypatch):
     strike(monkeypatch, ("key-purged", "sqlmi-tde"), ("key-purged", "sqlmi-tde-hr"))
     monkeypatch.setattr(restore_access, "_PEOPLE_MS", 1000)  # nobody comes

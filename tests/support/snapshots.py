@@ -22,7 +22,7 @@ _VARIABLE_PARTS = {
     r"\S+/report\.html": "PATH",
     r"(?<=UTC) on \d{4}-\d\d-\d\d": "",  # a deadline after midnight has its date
     r"(\d{4}-\d\d-\d\d(T| at | ))?\d\d:\d\d(:\d\dZ)?": "TIME",
-    r"\b(\d+[ms])+\b|\d+ min\b": "DURATION",
+    r"<?\b(\d+[ms])+\b|\d+ min\b": "DURATION",
 }
 _LAYOUTS = {"100 columns": WIDE, "80 columns": NARROW, "without Unicode": WITHOUT_UNICODE}
 

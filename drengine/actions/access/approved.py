@@ -1,7 +1,7 @@
 """Say which repairs the gate of a triage has shown, from what the run stored before it.
 
-The output `access` has the same members in every release, because the signed fact `lost-access`
-is computed from it. With the input `repair`, the fact `planned-repairs` has all further changes.
+The fact `lost-access` and child runs read the output `access`. With the input `repair`, the fact
+`planned-repairs` has all further changes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def stored_outputs(ctx: StepContext, action: str = READ_ACCESS) -> JsonObject:
 
 
 def list_requests(access: JsonObject) -> list[AccessRepair]:
-    """Return the requests of the fact `lost-access`. Any change here voids approvals."""
+    """Return the requests of the fact `lost-access`."""
     requests: list[AccessRepair] = [
         {"grant": [instance["principal"], scope]}
         for instance in access.get("instances", ())

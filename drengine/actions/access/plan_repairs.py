@@ -113,7 +113,7 @@ def _find_named_users(
 
 
 def summarize(reading: AccessReading, diagnosis: Diagnosis, operator: str) -> dict[str, Any]:
-    """Return the members of the output `access` that every release has."""
+    """Return the state of the HSM, its instances and its keys, for the output `access`."""
     state, purged_at = GONE, ""
     if reading.hsm:
         state = reading.hsm.activation_status

@@ -183,7 +183,6 @@ class BackUpHsm(OfOneHsm):
             return Verified((block("target-backup", why, "Resume: a new backup is taken."),))
         blobs = format_count(contents["blobs"], "blob")
         finding = ok("target-backup", f"{folder}: {blobs}, {contents['size']} bytes")
-        # Evidence has had this count from the beginning, and its readers may rely on it.
         evidence = {"backups_of_target": len(await folders_since(ctx, 0))}
         return Verified((finding,), outputs, evidence)
 

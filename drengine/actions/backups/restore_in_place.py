@@ -599,12 +599,6 @@ DISCOVERIES: Final = (
                 type="string",
             ),
             DECLARED,
-            Parameter(
-                "region_lost_with",
-                "instead of declared: an HSM that was lost with its region",
-                required=False,
-                type="string",
-            ),
             Parameter("folder", "`latest` or a folder's name", type="string"),
             DEFAULTED,
             Parameter(

@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from drengine.actions.action import DiscoverySpec, FactSpec, ReadAction, StepContext, Verified
 from drengine.actions.consumers.server_databases import read_dropped
-from drengine.actions.declared_loss import DECLARED, read_declared_loss
+from drengine.actions.declared_loss import DECLARED, given_loss
 from drengine.actions.key_use.key_users import find_users, gap_task, with_roles_of
 from drengine.actions.lookup.inventory import inventory_if_any, read_inventory
 from drengine.actions.lookup.lineage import hsm_of_key
@@ -199,12 +199,7 @@ async def _describe_target(ctx: StepContext) -> _SwitchTarget:
     regions = regions_of(hsm)
     if not regions and ctx.values.get("location"):  # the run has yet to create the target
         regions = {region_key(str(ctx.values["location"]))}
-    declared = await read_declared_loss(
-        ctx,
-        hsm=ctx.values["hsm"],
-        written_off=ctx.values.get("region_lost_with"),
-        instances=ctx.values.get("written_off"),
-    )
+    declared = given_loss(ctx)
     return _SwitchTarget(
         target=NamedKeyStore(name, ctx.where.hsm_suffix) if name else None,
         keeps_name=name.lower() == str(ctx.values["hsm"]).lower(),
@@ -406,7 +401,7 @@ async def observe_planned_consumers(ctx: StepContext) -> ConsumersToSwitch:
             "location": consumer["location"],
             "first": consumer["first"],
             "key": consumer["key_uri"],
-            "after_loss": kind_of(consumer["type"]).switch.in_fact,
+            "after_loss": kind_of(consumer["type"]).switch.value,
         }
         for consumer in planned["switched"]
     ]
@@ -646,12 +641,6 @@ DISCOVERIES: Final = (
                 type="string",
             ),
             DECLARED,
-            Parameter(
-                "region_lost_with",
-                "instead of declared: an HSM that was lost with its region",
-                required=False,
-                type="string",
-            ),
             Parameter("inventory", "which consumers there were", required=False, type="object"),
             Parameter(
                 "first",

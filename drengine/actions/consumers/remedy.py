@@ -89,7 +89,10 @@ def find_remedy(
     revalidate = revalidate_command(consumer)
     if consumer.type == MANAGED_INSTANCE:
         revalidate = revalidate_instance_command(consumer.id)
-    return Remedy(f"{remedy.advice}, then revalidate its key", f"{remedy.command} && {revalidate}")
+    advice = f"{remedy.advice}, then revalidate its key"
+    if state.has_no_own_role or state.lacks_role:
+        advice += " (a new role can take ten minutes; until then, repeat the revalidation)"
+    return Remedy(advice, f"{remedy.command} && {revalidate}")
 
 
 def _remedy_for_cause(

@@ -41,7 +41,7 @@ from drengine.common.gather import gather
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
 from drengine.engine.state.operations import Operation
-from drengine.engine.state.tasks import ManualTask
+from drengine.engine.state.tasks import JobKind, ManualTask
 from drengine.estate.access.key_state import KeyState
 from drengine.estate.access.verdict import HasKey, VerdictReason
 from drengine.estate.azure_error_codes import NEW_ROLE_MS
@@ -411,6 +411,7 @@ async def _task_outputs(ctx: StepContext, state: KeyState, problem: str) -> Json
         remedy,
         kinds=(CONSUMERS,),
         resource=consumer.id,
+        job=JobKind.KEY_ACCESS,
     )
     return task_outputs(ctx, [task])
 

@@ -14,25 +14,6 @@ from drengine.common.gather import each, gather
 from drengine.runbook.types.catalogue import Needs
 
 
-async def observe_group(ctx: StepContext) -> dict[str, Any]:
-    """Return the roles, protectors, keys, databases and operations of the step's instances.
-
-    The step's group is the managed instances of a failover group, or one standalone instance.
-    """
-    members = _member_ids(ctx)
-    states, keys, databases = await gather(
-        each(partial(_instance_state, ctx), members),
-        observe_group_keys(ctx),
-        each(ctx.cloud.sql.databases, members),
-    )
-    keys_by_id = {member["id"]: member for member in keys["members"]}
-    member_facts = []
-    for instance_id, state, instance_databases in zip(members, states, databases, strict=True):
-        statuses = sorted([database.name, database.status] for database in instance_databases)
-        member_facts.append({**keys_by_id[instance_id], **state, "databases": statuses})
-    return {**keys, "members": sorted(member_facts, key=lambda member: str(member["id"]))}
-
-
 async def observe_group_state(ctx: StepContext) -> dict[str, Any]:
     """Return the state, identities and running operations of the group's instances."""
     return {"members": await each(partial(_instance_state, ctx), _member_ids(ctx))}
@@ -134,38 +115,7 @@ async def observe_roles(ctx: StepContext) -> dict[str, str]:
     return await roles_for_writes(ctx, _step_group(ctx))
 
 
-async def observe_group_roles(ctx: StepContext) -> dict[str, Any]:
-    """Return only the group's roles and protectors, to which the approval of a switch is bound.
-
-    Raises:
-        GuardError: the failover group no longer exists, and this run never read its roles.
-    """
-    roles, members = await gather(
-        observe_roles(ctx), each(partial(_instance_keys, ctx), _member_ids(ctx))
-    )
-    role_by_id = {instance.lower(): role for role, instance in roles.items()}
-    member_facts = [
-        {
-            "id": member["id"],
-            "role": role_by_id.get(member["id"].lower(), ""),
-            "protector": member["protector"],
-        }
-        for member in members
-    ]
-    return {
-        "name": _step_group(ctx)["name"],
-        "target_host": ctx.target.host,
-        "members": sorted(member_facts, key=lambda member: str(member["id"])),
-    }
-
-
 FACTS: Final = (
-    FactSpec(
-        "group",
-        observe_group,
-        needs=Needs(("target_hsm",), at_times=("source_hsm",)),
-        reads=("group", "keyvault.pair"),
-    ),
     FactSpec(
         "group-keys",
         observe_group_keys,
@@ -174,10 +124,4 @@ FACTS: Final = (
     ),
     FactSpec("group-state", observe_group_state, reads=("group", "keyvault.pair")),
     FactSpec("roles", observe_roles, reads=("group", "keyvault.pair")),
-    FactSpec(
-        "group-roles",
-        observe_group_roles,
-        needs=Needs(("target_hsm",)),
-        reads=("group", "keyvault.pair"),
-    ),
 )

@@ -421,27 +421,11 @@ def _has_restored(recovery: PastRun) -> bool:
 
 def declared_region(recovery: PastRun, hsms: Sequence[HsmResource]) -> str:
     """Return the region that a recovery treated as lost; empty if there is none."""
-    # That run's runbook may use these names for discoveries of other sources.
-    lost, declared = recovery.plan.get("lost"), recovery.plan.get("declared")
-    if isinstance(lost, Mapping) and lost.get("region"):
-        return lost["region"]
-    if isinstance(declared, Mapping) and "regions" in declared:
-        return declared["region"] or next(iter(declared["regions"]), "")
-    # The plans of earlier releases lack `region.declared`. There, the source's region counts as
-    # lost if the source HSM or some instances were written off.
+    if not recovery.lost.is_first_of_source:
+        return recovery.lost.region
     inputs = recovery.state.first_record["inputs"]
     source = find_named(hsms, str(inputs.get("source_hsm") or ""))
-    if source is None:
-        return ""
-    if inputs.get("written_off_instances"):
-        return source.all_regions[0]
-    if not inputs.get("written_off"):
-        return ""
-    # The plan has no lost region if instances there still worked.
-    consumers = recovery.plan.get("consumers")
-    if isinstance(consumers, Mapping) and "lost_region" in consumers:
-        return consumers["lost_region"] or ""
-    return source.all_regions[0]
+    return source.all_regions[0] if source else ""
 
 
 def _describe_loss(ctx: StepContext, recovery: str) -> EarlierLoss:
@@ -604,6 +588,8 @@ async def observe_changes(ctx: StepContext) -> ChangesToMake:
         "hsm": ctx.inputs["target_hsm"],
         "changes": changes,
         "left_to_people": manual,
+        "kinds_of_changes": [change["kind"] for change in planned["by_run"]],
+        "kinds_left": [change["kind"] for change in planned["by_people"]],
     }
     if "new" in planned:
         facts["new"] = planned["new"]

@@ -128,17 +128,20 @@ async def _compare_protector(
 ) -> list[Change]:
     """Return a list with one change that says whether an instance can use its TDE protector.
 
-    The list is empty if the recorded protector was on neither a lost nor the production HSM. A
-    problem is a manual task, with commands where they are known. An instance that was declared
-    lost, or that has inaccessible databases, gets `Next.NOTHING` because `group_changes` reports
-    it.
+    The list is empty if the recorded protector was on neither a lost nor the production HSM, unless
+    the instance was switched to the latter since. A problem is a manual task, with commands where
+    they are known. An instance that was declared lost, or that has inaccessible databases, gets
+    `Next.NOTHING` because `group_changes` reports it.
     """
     protector = recorded.get("protector")
     uri = str(protector.get("uri")) if isinstance(protector, dict) else ""
     is_consumer = any(hsm.holds(uri) for hsm in (*lost_hsms(ctx), ctx.target))
-    if uri and not is_consumer:
-        return []
     instance = str(recorded["id"])
+    if uri and not is_consumer:
+        uri = await _read_protector_uri(ctx, instance)
+        is_consumer = ctx.target.holds(uri)
+        if not is_consumer:
+            return []
     title = f"the TDE protector of {short_name(instance)}"
     if await is_still_written_off(ctx, instance):
         # No command reaches it, and Azure shows only its last known state. The comparison of the
@@ -174,6 +177,16 @@ async def _compare_protector(
     links = [link_command(member, kid) for member in group_members(ctx, instance)]
     commands = (*links, set_protector_command(instance, kid, rotates=False))
     return [replace(change, next=Next.PEOPLE, why=state.text, commands=commands)]
+
+
+async def _read_protector_uri(ctx: StepContext, instance: str) -> str:
+    """Return an instance's present protector; empty if it is lost, stopped or can't be read."""
+    if await is_still_written_off(ctx, instance):
+        return ""
+    try:
+        return (await ctx.cloud.sql.protector(instance)).uri
+    except AzureError:  # the comparison of its databases reports that
+        return ""
 
 
 def _was_secondary(ctx: StepContext, instance: str) -> bool:

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext
-from drengine.actions.declared_loss import DECLARED, read_declared_loss
+from drengine.actions.declared_loss import DECLARED, given_loss
 from drengine.actions.follow_up.restore_resources import survey_planned
 from drengine.actions.hsm.network import is_private_hsm, recorded_rules
 from drengine.actions.inventory.compare_endpoints import (
@@ -115,12 +115,7 @@ async def discover_network(ctx: StepContext) -> PlannedNetwork:
     if group := values.get("resource_group"):
         group_scope = group_id(ctx.where.subscription, group)
         hsm_id = f"{group_scope}/providers/Microsoft.KeyVault/managedHSMs/{name}"
-    declared = await read_declared_loss(
-        ctx,
-        hsm=source.get("name"),
-        written_off=values.get("written_off"),
-        instances=values.get("written_off_instances"),
-    )
+    declared = given_loss(ctx)
     lost_regions = {*declared["regions"], values.get("silent_region")} - {"", None}
     recorded = await _recorded_endpoints(ctx, inventory, source)
     equivalents = await _find_equivalents(ctx, recorded)
@@ -592,9 +587,6 @@ DISCOVERIES: Final = (
             _optional("lost_region", "the region that this recovery declared lost", type="string"),
             _optional("silent_region", "that region, if it is still down", type="string"),
             DECLARED,
-            _optional(
-                "written_off_instances", "instead of declared: lost instances", type="string_list"
-            ),
         ),
     ),
 )

@@ -41,6 +41,7 @@ from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import is_among, is_same_id, region_key
 from drengine.common.errors import AzureError
 from drengine.common.gather import each
+from drengine.common.json_values import objects
 from drengine.common.shell import command
 from drengine.common.times import instant_ms, utc_seconds, utc_text
 from drengine.engine.state.run import StepState
@@ -261,10 +262,13 @@ async def _find_still_lost(
 
     Parameters:
         runs: the recoveries and their child runs. The first is the one that is followed up.
-        instances: the ids of the known instances.
+        instances: the ids of the instances in the inventories and failover groups.
     """
     names = {name for run in runs for name in _written_off_by(run)}
-    lost = {instance for instance in instances if is_among(instance, names)}
+    # Only a recovery's plan has an instance that was created after the last inventory.
+    planned = [member["id"] for run in runs for member in _planned_members(run)]
+    known = {instance.lower(): instance for instance in (*planned, *instances)}
+    lost = {instance for instance in known.values() if is_among(instance, names)}
     if not lost:
         return sorted(names)
     production = NamedKeyStore(str(_inputs(runs[0]).get("target_hsm")), ctx.where.hsm_suffix)
@@ -299,6 +303,12 @@ async def _find_still_lost(
     return sorted(name for name in names if not is_back(name))
 
 
+def _planned_members(run: PastRun) -> list[Mapping[str, Any]]:
+    """Return the instances that a run's plan has found."""
+    groups = objects(run.plan.get("groups"))
+    return [member for group in groups for member in objects(group.get("members"))]
+
+
 async def _find_in_returned_region(ctx: StepContext, run: PastRun, hsm: NamedKeyStore) -> set[str]:
     """Return the instances that a failover couldn't read, if the HSM responds in their region.
 
@@ -309,8 +319,7 @@ async def _find_in_returned_region(ctx: StepContext, run: PastRun, hsm: NamedKey
         return set()
     unread = {
         member["id"]
-        for group in run.plan.get("groups") or ()
-        for member in group["members"]
+        for member in _planned_members(run)
         if member.get("unread") and member["name"] in lost["alone"]
     }
     regional_uri = hsm.uri.replace("://", f"://{lost['region']}.")
@@ -331,12 +340,11 @@ def _was_seen_elsewhere(runs: Sequence[PastRun], instance: str, production: Name
     for run in sorted(runs, key=lambda run: -run.state.created_ms):
         if is_among(instance, _written_off_by(run)):
             return False
-        for group in run.plan.get("groups") or ():
-            for member in group.get("members") or ():
-                protector = member.get("protector")
-                uri = protector["uri"] if protector else ""  # also empty if it wasn't read
-                if uri and not production.holds(uri) and is_among(member["id"], [instance]):
-                    return True
+        for member in _planned_members(run):
+            protector = member.get("protector")
+            uri = protector["uri"] if protector else ""  # also empty if it wasn't read
+            if uri and not production.holds(uri) and is_among(member["id"], [instance]):
+                return True
     return False
 
 

@@ -539,7 +539,13 @@ def _list_missing_keys(ctx: StepContext, missing: Collection[VersionId]) -> list
         f' that has it ("{fixes.restore_key_command(ctx.target.name)}"). Never purge a key that is'
         " in use to restore its other versions"
     )
-    return [replace(_key_change(ctx, "missing", versions, title), why=why)]
+    change = _key_change(ctx, "missing", versions, title)
+    why += command(
+        ". If the deletion was intended, and no database backup needs these versions:"
+        " drengine recover --input {}",
+        f"{ACCEPT_MISSING}={item_id(KEY_VERSIONS, change)}",
+    )
+    return [replace(change, why=why)]
 
 
 # The gate before a switch

@@ -12,7 +12,15 @@ hsms, candidate, restores, keys, consumers, vault_repair, geo_restore
 overview, context, findings            the top of a request, what the plan says, and the rules'
                                        warnings
 phrases, principals                    lists, times and names that many wordings share
-earlier_announcements, earlier_items   read what earlier releases have stored as sentences
+earlier_announcements   reads what earlier releases have stored as sentences
+
+A rule's warning is shown whole, unless `Finding.in_short` gives it a short wording, which must
+state the whole risk. `common/cautions` says who sees each cause. A warning on a first screen says
+what to do or decide; otherwise give its cause the audience `DETAILS`. `cli/decision_screen` fits a
+screen into 30 rows by counting routine items, and rewrites nothing.
+
+tests/support/gate_risks.py checks each request that a situation plays, and tests/manual/terms.py
+limits the words that a new user must learn.
 """
 
 from drengine.actions.gate_wording.describe_request import describe_request

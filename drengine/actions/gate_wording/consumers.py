@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import groupby
+from itertools import groupby, zip_longest
 from operator import itemgetter
 from typing import Final
 
-from drengine.actions.gate_wording.earlier_items import find_item_kind
 from drengine.actions.gate_wording.phrases import (
     bullets,
     describe_unchecked,
@@ -429,15 +428,16 @@ def describe_changes(fact: ChangesToMake, principals: Principals) -> Iterator[st
     """Yield the changes that a follow-up run makes, those it can't, and how to omit one."""
     if fact["changes"]:
         yield abridge(f"Changes to {fact['hsm']} and its consumers:")
-    changes = [(find_item_kind(text), as_change(f"- {text}", "~")) for text in fact["changes"]]
-    yield from _sum_up([(kind if kind in _ROUTINE_KINDS else "", line) for kind, line in changes])
+    routine = [kind if kind in _ROUTINE_KINDS else "" for kind in fact.get("kinds_of_changes", ())]
+    changes = [as_change(f"- {text}", "~") for text in fact["changes"]]
+    yield from _sum_up([*zip_longest(routine, changes, fillvalue="")])
     if new := fact.get("new"):
         names = join_names(map(principals.name, new))
         yield as_caution(
             f"NEW, not in the configuration that an owner signed: {names}.", Cause.UNSIGNED_VALUE
         )
-    tasks = (f"Left as a manual task: {task}." for task in fact["left_to_people"])
-    yield from _sum_up([(find_item_kind(task), as_caution(task, None)) for task in tasks])
+    tasks = [as_caution(f"Left as a manual task: {task}.", None) for task in fact["left_to_people"]]
+    yield from _sum_up([*zip_longest(fact.get("kinds_left", ()), tasks, fillvalue="")])
     yield (
         "To leave an item out, reject this request. The operator then starts again with"
         " --input accept_missing=ID, and the other changes still follow."

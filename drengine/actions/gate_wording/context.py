@@ -129,7 +129,11 @@ def context_warnings(context: GateContext) -> Iterator[Caution]:
         yield Caution(None, describe_unknown_member(member))
     for mark in marks_in(context):
         yield Caution(Cause.UNSIGNED_VALUE, mark.sentence, mark.heading, (mark.subject,))
-    for option in context.get("ways", ()):
+    options = context.get("ways", ())
+    is_chosen_in_time = any(option["chosen"] and option["in_time"] for option in options)
+    for option in options:
+        if is_chosen_in_time and option.get("needs_cached_key"):
+            continue  # it promises no more than the chosen option, and may be slower
         if option["in_time"] and not option["chosen"]:
             timing = _describe_timing({**option, "in_time": None})
             if option.get("needs_cached_key"):

@@ -7,8 +7,8 @@ from typing import Final
 
 from drengine.actions.gate_wording.phrases import format_time
 from drengine.actions.gate_wording.screen import LabelledText
-from drengine.common.text import format_count, spell_ms
-from drengine.common.times import MINUTE_MS, instant_ms, minutes
+from drengine.common.text import format_count
+from drengine.common.times import instant_ms, minutes
 from drengine.estate.consumers.auto_heal import WINDOW_MS
 from drengine.runbook.types.gate_context import GateContext, GateDeadline, GateOverview
 
@@ -76,8 +76,7 @@ def _format_age(taken_at: str, overview: GateOverview) -> str:
     taken_ms, incident_ms = instant_ms(taken_at), instant_ms(overview["incident_at"])
     if taken_ms is None or incident_ms is None:
         return f"Taken at {format_time(taken_at)}."
-    distance_ms = abs(incident_ms - taken_ms)
-    distance = minutes(distance_ms) if distance_ms < 60 * MINUTE_MS else spell_ms(distance_ms)
+    distance = minutes(abs(incident_ms - taken_ms))
     order = "before" if taken_ms <= incident_ms else "AFTER"
     loss = "the assumed time of the loss" if overview["is_incident_assumed"] else "the loss"
     return f"{format_time(taken_at)}, {distance} {order} {loss}."

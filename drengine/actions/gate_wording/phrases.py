@@ -9,6 +9,7 @@ from drengine.actions.gate_wording.principals import Principals
 from drengine.actions.gate_wording.screen import ListedChange, abridge
 from drengine.actions.rules.key_users import MISSED_CONSUMER
 from drengine.common.cautions import Cause, Caution
+from drengine.common.text import format_names
 from drengine.common.times import instant_ms, utc_text
 from drengine.estate.consumers.gaps import principal_of
 from drengine.estate.recovery.rows import abbreviate
@@ -26,8 +27,10 @@ def join_names(names: Iterable[str]) -> str:
     """
     if isinstance(names, str):
         raise TypeError("expected a list")
-    *first, last = dict.fromkeys(names)
-    return f"{', '.join(first)} and {last}" if first else last
+    distinct = list(dict.fromkeys(names))
+    if not distinct:
+        raise ValueError("expected at least one name")
+    return format_names(distinct, most=len(distinct), before_last=" and ")
 
 
 def name_many(before: str, names: Sequence[str], after: str, cause: Cause | None = None) -> str:

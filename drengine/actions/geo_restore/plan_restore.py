@@ -28,7 +28,7 @@ from drengine.common.times import HOUR_MS, MINUTE_MS, instant_ms, utc_text
 from drengine.estate.consumers.geo_restore import keeps_backups_in_region
 from drengine.estate.consumers.new_instance import create_instance_command
 from drengine.estate.differences.keys import why_unusable
-from drengine.runbook.types.catalogue import DEFAULTED, Parameter
+from drengine.runbook.types.catalogue import Parameter
 from drengine.runbook.types.known_inputs import as_names
 
 _INSTANCES: Final = "/providers/Microsoft.Sql/managedInstances"
@@ -117,7 +117,7 @@ async def discover_geo_restore(ctx: StepContext) -> PlannedGeoRestore:
         "protector_uri": keys.protector_uri,
         "create_command": create.line,
         "create_advice": create.advice,
-        "lost_since": _find_lost_since(ctx, restores),
+        "lost_since": _find_lost_since(restores),
         "old_key_store": old_store.name if old_store else "",
         "purge_date": old_place.purge_date,
         "is_old_store_gone": old_place.is_gone,
@@ -320,16 +320,13 @@ def _keep_telling_times(ctx: StepContext, backups: Mapping[str, str]) -> dict[st
     }
 
 
-def _find_lost_since(ctx: StepContext, restores: Sequence[DatabaseRestore]) -> str:
-    """Return the earliest time after which writes may be lost; empty if nothing shows it."""
-    incident_ms = instant_ms(ctx.values["incident_at"])
-    estimate_ms = None
-    if incident_ms and "incident_at" not in (ctx.values.get(DEFAULTED.name) or ()):
-        estimate_ms = incident_ms - _BACKUP_DELAY_MS
-    times_ms = [instant_ms(restore["backup_at"]) or estimate_ms for restore in restores]
-    if None in times_ms:
-        return ""
-    return utc_text(min(filter(None, times_ms)))
+def _find_lost_since(restores: Sequence[DatabaseRestore]) -> str:
+    """Return the time of the oldest geo-backup that Azure dates; empty if it dates none.
+
+    The incident's start gives no such time: it is often only when someone noticed the outage.
+    """
+    times_ms = [at_ms for restore in restores if (at_ms := instant_ms(restore["backup_at"]))]
+    return utc_text(min(times_ms)) if times_ms else ""
 
 
 def _list_doubts(
@@ -398,7 +395,6 @@ DISCOVERIES: Final = (
             Parameter("databases", "their names", required=False, type="string_list"),
             Parameter("keys", "the names of their keys", required=False, type="string_list"),
             Parameter("inventory", "the last inventory", required=False, type="object"),
-            DEFAULTED,
         ),
     ),
 )

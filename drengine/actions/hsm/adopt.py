@@ -41,7 +41,6 @@ from drengine.actions.lookup.target import (
     refuse_if_superseded,
     target_hsm,
 )
-from drengine.actions.rules.earlier_problems import UNKNOWN_ADMINISTRATORS
 from drengine.actions.rules.target import (
     INSTEAD_OF_ADOPTING,
     UNKNOWN_DOMAIN,
@@ -222,7 +221,7 @@ def _hsm_problems(ctx: StepContext, abandoned: AbandonedHsm, reading: Candidate)
     if hsm.provisioning_state.lower() in FAILED_STATES:
         yield f"it is {hsm.provisioning_state}: {hsm.status_message}"
     if not ctx.own_work.has_acted("hsm.restore"):  # that replaces its keys and roles
-        yield from _content_problems(abandoned, reading)
+        yield from _content_problems(ctx, abandoned, reading)
     if ctx.where.principal.lower() not in map(str.lower, hsm.admins):
         yield "this principal is not among its administrators"
     if region_key(hsm.location) != region_key(str(ctx.inputs["location"])):
@@ -232,7 +231,9 @@ def _hsm_problems(ctx: StepContext, abandoned: AbandonedHsm, reading: Candidate)
         yield f"it does not have the identity {identity}"
 
 
-def _content_problems(abandoned: AbandonedHsm, reading: Candidate) -> Iterator[str]:
+def _content_problems(
+    ctx: StepContext, abandoned: AbandonedHsm, reading: Candidate
+) -> Iterator[str]:
     """Yield how the HSM's security domain, keys and principals differ from its record."""
     stage = reading.stage
     if stage.has_domain and not abandoned["domain"]:
@@ -247,11 +248,13 @@ def _content_problems(abandoned: AbandonedHsm, reading: Candidate) -> Iterator[s
         return  # it has the backup's roles. Approvers see its administrators, and a step the rest.
     if stage.has_keys:
         yield "it has keys that that run did not restore"
+    if ctx.own_work.has_finished("hsm.restore"):  # perhaps by hand; it has the backup's roles now
+        return
     # Several roles let a person become an administrator, so that each one counts.
     principals = {*map(str.lower, reading.hsm.admins), *reading.administrators}
     principals.update(reading.other_principals)
     if unexpected := sorted(principals - set(abandoned["administrators"])):
-        yield f"{', '.join(unexpected)} {UNKNOWN_ADMINISTRATORS}"
+        yield f"{', '.join(unexpected)} may administer it, and that run did not ask for that"
 
 
 async def _why_keys_must_stay(

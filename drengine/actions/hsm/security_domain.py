@@ -125,8 +125,9 @@ async def _make_error_wait_for_endpoint(
     if not changes:
         commands = _format_endpoint_commands(hsm)
     error.hint = (
-        f"{hsm.name} is private: the run waits for a private endpoint in the network of this"
-        " machine, for up to 24 hours. If it has stopped, resume it once the endpoint exists."
+        f"{hsm.name} is private: the run waits for a private endpoint and its DNS record in the"
+        " network of this machine, for up to 24 hours. If it has stopped, resume it once both"
+        " exist."
     )
     if causes := [f"{change.title}: {change.why}" for change in missing if change.why]:
         error.hint += f" The run can't create {format_names(causes)}."

@@ -8,13 +8,13 @@ a million other versions, so of those only the public parts are compared.
 
 from __future__ import annotations
 
-import base64
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 from drengine.actions.lookup.target import key_parts
 from drengine.azure.ports import HsmData
+from drengine.common.base64_text import decode_base64url, encode_base64url
 from drengine.common.errors import AzureError, DrError
 from drengine.common.shell import command
 from drengine.estate.azure_resources import KeyVersion
@@ -182,7 +182,7 @@ def _sealed_canary(kind: str, algorithm: str, sealed: bytes, secret: bytes) -> C
     return {
         "kind": kind,
         "algorithm": algorithm,
-        "ciphertext": _b64(sealed),
+        "ciphertext": encode_base64url(sealed),
         "plaintext_sha256": hashlib.sha256(secret).hexdigest(),
     }
 
@@ -203,7 +203,7 @@ async def _make_repeat_canary(
         "kind": "repeat",
         "operation": operation,
         "algorithm": algorithm,
-        "input": _b64(value),
+        "input": encode_base64url(value),
         "result_sha256": hashlib.sha256(result).hexdigest(),
     }
 
@@ -266,7 +266,7 @@ async def use_canary(
         call, outcome = data.decrypt, "decrypted"
     else:
         call, outcome = data.unwrap, "unwrapped"
-    plain = await call(key.kid, canary["algorithm"], unb64(canary["ciphertext"]))
+    plain = await call(key.kid, canary["algorithm"], decode_base64url(canary["ciphertext"]))
     if hashlib.sha256(plain).hexdigest() == canary["plaintext_sha256"]:
         return outcome, ""
     return "failed", "it opens to something else"
@@ -296,7 +296,7 @@ def outcome_of_refusal(error: AzureError, key: KeyVersion, now_ms: int) -> tuple
 async def _repeat_canary(data: HsmData, key: KeyVersion, canary: CanaryEntry) -> tuple[str, str]:
     """Repeat a canary's operation, and compare the result's digest. Return (outcome, reason)."""
     call = _method_for(data, canary["operation"])
-    result = await call(key.kid, canary["algorithm"], unb64(canary["input"]))
+    result = await call(key.kid, canary["algorithm"], decode_base64url(canary["input"]))
     if hashlib.sha256(result).hexdigest() == canary["result_sha256"]:
         return "same result", f"{canary['operation']} with {canary['algorithm']} was repeated"
     return "failed", "it gives another result for the same input"
@@ -315,12 +315,3 @@ async def _sign_canary(
     if is_signed_by(expected, algorithm, digest, signature):
         return "signature verified", "signed now, checked with the recorded public key"
     return "failed", "the signature does not fit the recorded public key"
-
-
-def _b64(raw: bytes) -> str:
-    return base64.urlsafe_b64encode(raw).rstrip(b"=").decode()
-
-
-def unb64(text: str) -> bytes:
-    """Return the bytes of unpadded base64url."""
-    return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))

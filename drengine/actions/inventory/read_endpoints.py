@@ -34,45 +34,53 @@ class DnsRecords:
 async def read_endpoints(
     cloud: Cloud, hsm: str, hsm_suffix: str, ids: Sequence[str], recorded: Sequence[Endpoint] = ()
 ) -> list[Endpoint]:
-    """Read the private endpoints with these ids, and the HSM's DNS records that point to them.
-
-    An endpoint that can't be read or doesn't exist is returned with the reason in `unread`. The DNS
-    zones of the `recorded` endpoints are read even if Resource Graph doesn't show them.
-    """
+    """Return only the endpoints of `read_endpoints_and_records`."""
     if not ids:
         return []
-    records = await read_records(cloud, hsm, hsm_suffix, recorded)
-    return await endpoints_with_records(cloud, hsm, ids, records)
+    endpoints, _ = await read_endpoints_and_records(cloud, hsm, hsm_suffix, ids, recorded)
+    return endpoints
 
 
-async def endpoints_with_records(
-    cloud: Cloud, hsm: str, ids: Sequence[str], records: DnsRecords
-) -> list[Endpoint]:
-    """Read the private endpoints with these ids, and match `records` to them by address.
+async def read_endpoints_and_records(
+    cloud: Cloud, hsm: str, hsm_suffix: str, ids: Sequence[str], recorded: Sequence[Endpoint]
+) -> tuple[list[Endpoint], DnsRecords]:
+    """Read the private endpoints with these ids, and the HSM's DNS records that point to them.
 
-    An endpoint's `records` has only those that no DNS zone group maintains, as zone id -> TTL. An
-    endpoint that can't be read or doesn't exist is returned with the reason in `unread`.
+    An endpoint that can't be read or doesn't exist is returned with the reason in `unread`. The
+    zones that a DNS zone group or a `recorded` endpoint names are read even if Resource Graph
+    doesn't show them.
     """
 
     async def read(endpoint_id: str) -> Endpoint:
         try:
-            endpoint = await read_endpoint(cloud, hsm, endpoint_id)
+            return await read_endpoint(cloud, hsm, endpoint_id)
         except AzureError as error:
             return Endpoint(endpoint_id, hsm, unread=gap_text(error))
-        own_records = {
-            zone: record
-            for zone, record in records.by_zone.items()
-            if endpoint.address in addresses_in(record)
-        }
-        maintained = {zone.lower() for zone in endpoint.zones}
-        manual_records = {
-            zone: int(record.get("ttl") or 10)
-            for zone, record in own_records.items()
-            if zone.lower() not in maintained
-        }
-        return replace(endpoint, records=manual_records, in_dns=bool(own_records))
 
-    return list(await each(read, sorted(ids, key=str.lower)))
+    endpoints = await each(read, sorted(ids, key=str.lower))
+    known_zones = [zone for endpoint in endpoints for zone in endpoint.zones]
+    known_zones += [zone for endpoint in recorded for zone in endpoint.records]
+    records = await _read_records(cloud, hsm, hsm_suffix, known_zones)
+    return [_with_records(endpoint, records) for endpoint in endpoints], records
+
+
+def _with_records(endpoint: Endpoint, records: DnsRecords) -> Endpoint:
+    """Return an endpoint with the records that have its address.
+
+    Its `records` has only those that no DNS zone group maintains, as zone id -> TTL.
+    """
+    own_records = {
+        zone: record
+        for zone, record in records.by_zone.items()
+        if endpoint.address in addresses_in(record)
+    }
+    maintained = {zone.lower() for zone in endpoint.zones}
+    manual_records = {
+        zone: int(record.get("ttl") or 10)
+        for zone, record in own_records.items()
+        if zone.lower() not in maintained
+    }
+    return replace(endpoint, records=manual_records, in_dns=bool(own_records))
 
 
 def has_unknown_dns(endpoint: Endpoint) -> bool:
@@ -115,15 +123,15 @@ async def read_endpoint(cloud: Cloud, hsm: str, endpoint_id: str) -> Endpoint:
     )
 
 
-async def read_records(
-    cloud: Cloud, hsm: str, hsm_suffix: str, recorded: Sequence[Endpoint]
+async def _read_records(
+    cloud: Cloud, hsm: str, hsm_suffix: str, known_zones: Sequence[str]
 ) -> DnsRecords:
     """Read the HSM's A record in each private DNS zone for Managed HSMs.
 
-    The zones are those that Resource Graph shows, and those of the `recorded` endpoints. Failed
-    reads are returned in the result, not raised.
+    The zones are those that Resource Graph shows, and `known_zones`. Failed reads are returned in
+    the result, not raised.
     """
-    zones = {zone.lower(): zone for endpoint in recorded for zone in endpoint.records}
+    zones = {zone.lower(): zone for zone in known_zones}
     by_zone: dict[str, Mapping[str, Any]] = {}
     errors: dict[str, AzureError] = {}
     search_error = None

@@ -16,9 +16,8 @@ from typing import Final, cast
 from drengine.actions.inventory.canaries import make_canary, used_versions
 from drengine.actions.inventory.read_endpoints import (
     DnsRecords,
-    endpoints_with_records,
     has_unknown_dns,
-    read_records,
+    read_endpoints_and_records,
 )
 from drengine.actions.inventory.read_locations import read_locations
 from drengine.actions.inventory.read_settings import (
@@ -372,11 +371,10 @@ async def _read_endpoint_entries(
         path_of(doc["id"]): Endpoint.from_json(doc)
         for doc in (reading.previous.get("endpoints") or ())
     }
-    records = await read_records(reading.cloud, hsm.name, where.hsm_suffix, [*previous.values()])
-    reading.unread.update(map(path_of, records.errors))
-    endpoints = await endpoints_with_records(
-        reading.cloud, hsm.name, hsm.private_endpoints, records
+    endpoints, records = await read_endpoints_and_records(
+        reading.cloud, hsm.name, where.hsm_suffix, hsm.private_endpoints, [*previous.values()]
     )
+    reading.unread.update(map(path_of, records.errors))
     for endpoint in endpoints:
         earlier = previous.get(path_of(endpoint.id))
         unread_zones = [

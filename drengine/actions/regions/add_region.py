@@ -6,7 +6,7 @@ and chooses the second region if it isn't.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -423,14 +423,7 @@ async def discover_second_region(ctx: StepContext) -> SecondRegion:
 
 def list_lost_regions(recovery: PastRun, recorded: Collection[str]) -> list[str]:
     """Return the regions that a recovery treated as lost; `recorded` are those of its source."""
-    if not recovery.state.first_record["inputs"].get("written_off"):
-        failover = recovery.plan.get("lost")
-        return [failover["region"]] if failover and failover["region"] else []
-    # An HSM is written off if none of its regions responds, but also if it was replaced.
-    declared = recovery.plan.get("declared")
-    if isinstance(declared, Mapping) and "regions" in declared:
-        return sorted(recorded) if declared["region"] else declared["regions"]
-    return sorted(recorded)  # the plans of earlier releases don't say which it was
+    return sorted(recorded if recovery.lost.avoids_all_of_source else recovery.lost.avoided)
 
 
 ADD_REGION: Final = AddRegion(

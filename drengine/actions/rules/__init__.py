@@ -11,5 +11,4 @@ failover, planned_failovers, lost_primary, drop_copies
 geo_restore                              the target and the backups of a geo-restore
 standby, regions, failback, rehearsal    a second HSM or region, and the way back
 new_keys, retire_keys, vaults            rotating, retiring and copying keys
-earlier_problems                         reads what releases have stored as a sentence
 """

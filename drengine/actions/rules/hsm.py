@@ -27,8 +27,8 @@ from drengine.common.azure_ids import is_same_id, region_key
 from drengine.common.canonical_json import JsonObject
 from drengine.common.cautions import Cause
 from drengine.common.shell import command, group_option, subscription_option
-from drengine.common.text import format_count
-from drengine.common.times import DAY_MS, instant_ms, is_same_time, utc_seconds
+from drengine.common.text import format_count, format_duration, format_names
+from drengine.common.times import instant_ms, is_same_time, utc_seconds
 from drengine.common.traits import Trait
 from drengine.estate.backup_folders import (
     UNLISTED,
@@ -417,7 +417,7 @@ def backup_fits(facts: JsonObject, ctx: RuleContext) -> Findings:
     if names := sorted({str(key["name"]) for key in external_keys}):
         text = (
             f"the backup holds {format_count(len(names), 'external key')}"
-            f" ({', '.join(names[:5])}): such keys cannot be restored, and trying can"
+            f" ({format_names(names)}): such keys cannot be restored, and trying can"
             " leave the HSM degraded"
         )
         advice = "Plan with a backup from before they were made, or ask Microsoft's support first."
@@ -574,7 +574,7 @@ def _old_inventory_warnings(ctx: RuleContext) -> list[Finding]:
     backup_ms = instant_ms(backup.get("taken_at")) if backup else None
     if inventory_ms is None or backup_ms is None or inventory_ms >= backup_ms:
         return []
-    text = f"the inventory is {_format_age(backup_ms - inventory_ms)} older than the backup"
+    text = f"the inventory is {format_duration(backup_ms - inventory_ms)} older than the backup"
     advice = (
         "Keys and instances added since are not in it: they can't be compared with their earlier"
         " state after the restore."
@@ -598,38 +598,28 @@ def recovery_point(facts: JsonObject, ctx: RuleContext) -> Findings:
     if not isinstance(backup_ms, int) or incident_ms is None:
         return (warn("RPO", "the backup's age is not known"),)
     if backup_ms > incident_ms:
-        text = (
-            f"the backup was taken {_format_age(backup_ms - incident_ms)} after the incident began"
-        )
+        delay = format_duration(backup_ms - incident_ms)
+        text = f"the backup was taken {delay} after the incident began"
         advice = "It may include the damage. To use an older one, set the input `backup`."
         return (warn("RPO", text, advice),)
     age_ms = incident_ms - backup_ms
     limit_ms = ctx.inputs.get("rpo_ms")
     # The plan's time may only be assumed, so the text names it.
     began = utc_seconds(incident_ms)
-    text = f"the backup is {_format_age(age_ms)} older than the incident time in the plan ({began})"
+    age = f"{format_duration(age_ms)} older than the incident"
+    text = f"the backup is {age} time in the plan ({began})"
     if isinstance(limit_ms, int) and age_ms > limit_ms:
         advice = "Anything created or changed since then is lost."
-        age = f"{_format_age(age_ms)} older than the incident"
+        objective = format_duration(limit_ms)
         if ctx.requested.get("incident_is_latest"):
             # Databases can stay online on a cached key for long after their HSM is lost.
             age = f"up to {age}, which may have begun earlier"
             advice += " If the HSM was lost earlier than that, the gap is smaller."
-        warning = warn("RPO", f"{text}, the objective is {_format_age(limit_ms)}", advice).in_short(
-            f"The backup is {age} (RPO {_format_age(limit_ms)}). Later changes are lost."
+        warning = warn("RPO", f"{text}, the objective is {objective}", advice).in_short(
+            f"The backup is {age} (RPO {objective}). Later changes are lost."
         )
         return (warning.refusing(Refusal.POSSIBLE),)
     return (ok("RPO", text),)
-
-
-def _format_age(ms: int) -> str:
-    """Return a duration as `45m`, as `3h05m`, or from 48 hours on as `2 days`."""
-    minutes = ms // 60_000
-    if minutes < 60:  # noqa: PLR2004 - an hour
-        return f"{minutes}m"
-    if minutes < 48 * 60:
-        return f"{minutes // 60}h{minutes % 60:02d}m"
-    return f"{ms // DAY_MS} days"
 
 
 def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
@@ -643,7 +633,7 @@ def target_empty(facts: JsonObject, ctx: RuleContext) -> Findings:
     overwritable = hsm_name(str(ctx.inputs.get("overwrite") or ""))
     if not names:
         return (ok("H03", "the target holds no key"),)
-    content = f"the target holds {format_count(len(names), 'key')} ({', '.join(names[:5])})"
+    content = f"the target holds {format_count(len(names), 'key')} ({format_names(names)})"
     if overwritable.lower() == str(ctx.inputs["target_hsm"]).lower():
         text = f"{content} that the restore will replace"
         return (warn("H03", text, "The operator named it in `overwrite`."),)
@@ -762,7 +752,7 @@ def lock_out(facts: JsonObject, ctx: RuleContext) -> Findings:
         )
         findings.append(block(rule, text, advice))
     elif not any(assignment["principal"].lower() in own_ids for assignment in admins):
-        names = ", ".join(sorted({str(assignment["principal"]) for assignment in admins})[:5])
+        names = format_names(sorted({str(assignment["principal"]) for assignment in admins}))
         text = (
             f"LOCK-OUT RISK: after the restore this principal ({principal}) is not an administrator"
         )

@@ -67,10 +67,7 @@ def stranded_findings(rule: str, search: JsonObject, *, blocks: bool = True) -> 
 
 
 def advise_switch_first(consumer: StrandedConsumer) -> str:
-    """Return the advice to switch a stranded consumer, with the condition that Azure has for disks.
-
-    The fact is signed, so it can't be given the regions without voiding approvals.
-    """
+    """Return the advice to switch a stranded consumer, with Azure's condition for disks."""
     if consumer["switch"].startswith("az disk-encryption-set "):
         return (
             "Switch it first. Unless this HSM is in its region, that needs mhsm-region-extend or"

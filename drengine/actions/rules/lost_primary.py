@@ -44,7 +44,7 @@ def warn_of_secondaries(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 
 def warn_unless_shown(ctx: RuleContext) -> Findings:
-    """Return the warnings about the groups if no gate has this rule, as in an earlier runbook."""
+    """Return the warnings about the groups if no gate has this rule, as in a run of 0.8.0."""
     is_shown = any(_RULE in step.gate.rules for step in ctx.steps if step.gate)
     return () if is_shown else tuple(_judge_groups(ctx))
 

@@ -37,7 +37,6 @@ _USUAL_QUOTA: Final = 5
 NO_RECORDED_TAGS: Final = "No inventory records the source's tags, so the new HSM doesn't get them."
 _RETENTION_DAYS: Final = range(7, 91)
 _MAX_ADDRESSES: Final = 10
-_MAX_SCOPES_SHOWN: Final = 5
 _ROLES: Final = {
     "Microsoft.KeyVault/managedHSMs/": "Managed HSM contributor",
     "Microsoft.KeyVault/locations/deletedManagedHsms/": "Managed HSM contributor",
@@ -417,12 +416,7 @@ def permission_findings(rights: JsonObject, rule: str) -> Findings:
     for scope, action in rights["lacking"]:
         scopes_by_action.setdefault(action, []).append(scope.rsplit("/", 1)[-1])
     for action, names in scopes_by_action.items():
-        more_names = (
-            f" and {len(names) - _MAX_SCOPES_SHOWN} more" if len(names) > _MAX_SCOPES_SHOWN else ""
-        )
-        text = (
-            f"{principal} may not do {action} on {', '.join(names[:_MAX_SCOPES_SHOWN])}{more_names}"
-        )
+        text = f"{principal} may not do {action} on {format_names(names)}"
         advice = (
             f"{_name_roles(scopes_by_action)}; a new role assignment takes minutes to apply. If you"
             " are eligible in PIM, activate the role."

@@ -95,7 +95,7 @@ def list_incomplete(group: RegionFailover) -> list[str]:
 def has_lost_writes_step(group: RegionFailover) -> bool:
     """Whether a run's own runbook lists the task to find a group's lost writes.
 
-    `sqlmi-lost-primary` did that until 0.9.0, whose plans lack `primary_unread`.
+    Only a stored plan of `sqlmi-lost-primary` that lacks `primary_unread` does.
     """
     survivor = group.get("survivor")
     return survivor is not None and "primary_unread" not in survivor and group["data_loss"]

@@ -364,11 +364,11 @@ def switch_is_possible(facts: JsonObject, ctx: RuleContext) -> Findings:
         for obstacle in _switch_obstacles(instance):
             names_by_obstacle.setdefault(obstacle, []).append(str(instance["name"]))
     findings = [
-        warn("switch", f"{_format_names(names)}: {text}", advice)
+        warn("switch", f"{format_names(names)}: {text}", advice)
         for (text, advice), names in names_by_obstacle.items()
     ]
     if unreadable:
-        unreadable_names = _format_names([str(instance["name"]) for instance in unreadable])
+        unreadable_names = format_names([str(instance["name"]) for instance in unreadable])
         text = f"{unreadable_names} cannot be read now"
         advice = "If their region is gone, plan with written_off_instances"
         findings.append(warn("switch", f"{text}: {unreadable[0]['unread']}", advice).in_short())
@@ -461,7 +461,7 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
     """Warn where the plan and the inventory differ, and of instances that may be lost, too."""
     if in_lost_region := switch["in_lost_region"]:
         verb, pronoun = ("is", "it") if len(in_lost_region) == 1 else ("are", "them")
-        text = f"{_format_names(in_lost_region)} {verb} in the same region as the lost HSM"
+        text = f"{format_names(in_lost_region)} {verb} in the same region as the lost HSM"
         risk = f"If that whole region is lost, the recovery waits for {pronoun}"
         advice = f"{risk}: name {pronoun} in written_off_instances"
         yield warn("switch", text, advice).in_short(
@@ -469,7 +469,7 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         )
     # `unrecorded`: in the plan, but not in the inventory. `inventory` is the inventory's date.
     if missing := switch["unrecorded"]:
-        text = f"the inventory of {switch['inventory']} lacks {_format_names(missing)}"
+        text = f"the inventory of {switch['inventory']} lacks {format_names(missing)}"
         advice = "Their databases are switched, and not compared with what they held before."
         yield warn("switch", text, advice)
     for role in switch.get("without_role") or ():
@@ -478,12 +478,12 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         yield warn("switch", text, advice).in_short()
     # `gone`: in the inventory, but not in the plan.
     if gone := switch["gone"]:
-        text = f"{_format_names(gone)} of the inventory use no key of the lost HSM now, or are gone"
+        text = f"{format_names(gone)} of the inventory use no key of the lost HSM now, or are gone"
         text += "; one that is still on an earlier HSM has no key, and needs a switch of its own"
         advice = "Nothing is done for them. If they are lost, name them: written_off_instances"
         yield warn("switch", text, advice).in_short()
     if dropped := switch.get("dropped"):
-        names = _format_names(dropped)
+        names = format_names(dropped)
         text = f"the inventory has databases that their instances no longer list: {names}"
         advice = (
             "All others are recovered. At the end two people confirm that these were dropped on"
@@ -491,7 +491,7 @@ def _coverage_warnings(switch: Mapping[str, Any]) -> Iterator[Finding]:
         )
         yield warn("switch", text, advice)
     if skipped := switch.get("not_asked_for"):
-        names = _format_names(skipped)
+        names = format_names(skipped)
         text = f"protects_sql is false, and {names} of the inventory used the lost HSM"
         advice = "They are not switched. If they still need its keys, plan with protects_sql=true"
         yield warn("switch", text, advice)
@@ -557,16 +557,10 @@ def _switch_obstacles(instance: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             " from when one was the protector, first make it usable on the target HSM"
             " (az keyvault key set-attributes) and link it (az sql mi key create)"
         )
-        yield f"older linked key versions can't be used: {_format_names(old_versions)}", advice
+        yield f"older linked key versions can't be used: {format_names(old_versions)}", advice
     if limit := instance.get("too_long"):
         text = f"the names of the target and of the key {instance['key']} are too long together"
         yield text, f"SQL accepts {limit} characters: choose a shorter target_hsm"
-
-
-def _format_names(names: Sequence[str]) -> str:
-    """Join the first five names, and say how many more there are."""
-    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return f"{', '.join(names[:_MAX_NAMES])}{more}"
 
 
 def _rotation_warnings(

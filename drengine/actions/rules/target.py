@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from drengine.actions.rules.contract import SAFETY, SQL_KEYS, Rule, RuleContext, rule_of
-from drengine.actions.rules.earlier_problems import is_about_administrators
 from drengine.actions.shapes.hsm_facts import CandidateHsm, HsmToAdopt, TargetHsm
 from drengine.common.addresses import hsm_name
 from drengine.common.canonical_json import JsonObject
@@ -203,10 +202,7 @@ def adoptable(facts: JsonObject, ctx: RuleContext) -> Findings:
 
 def _is_own_doing(problem: str, ctx: RuleContext) -> bool:
     """Whether this run has caused a problem of the HSM that it has adopted."""
-    if problem == UNKNOWN_DOMAIN:
-        return ctx.own_work.has_acted("securitydomain.upload")
-    # A restore replaces all role assignments with those of the backup.
-    return is_about_administrators(problem) and ctx.own_work.has_finished("hsm.restore")
+    return problem == UNKNOWN_DOMAIN and ctx.own_work.has_acted("securitydomain.upload")
 
 
 def candidate_is_usable(facts: JsonObject, ctx: RuleContext) -> Findings:

@@ -41,7 +41,7 @@ def vault_repair(facts: JsonObject, ctx: RuleContext) -> Findings:
     if regaining := state.get("regaining"):
         text = f"although left out, {format_names(regaining)} may regain access by a shared repair"
         warnings += (warn(_RULE, text, "Approve only if that is acceptable."),)
-    # A run of release 0.8.0 or earlier has stored only the names.
+    # A run of an earlier release has stored only the names.
     names = [[name, ""] for name in state.get("unproved", ())]
     if unproved := state.get("unproved_grants", names):
         warning = warn(_RULE, describe_unproved(unproved), ADVICE)

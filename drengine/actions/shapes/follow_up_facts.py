@@ -49,12 +49,15 @@ class ChangesToMake(TypedDict):
     """`planned-changes`: a description of each item that the run, or a person, must restore.
 
     Attributes:
+        kinds_of_changes, kinds_left: the kind of each item in `changes` and in `left_to_people`.
         new: the principals and resources among them that no owner of the kit has signed.
     """
 
     hsm: str
     changes: list[str]
     left_to_people: list[str]
+    kinds_of_changes: NotRequired[list[str]]
+    kinds_left: NotRequired[list[str]]
     new: NotRequired[list[str]]
 
 

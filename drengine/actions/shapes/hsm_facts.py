@@ -105,7 +105,7 @@ class SourceHsm(HsmState):
 
 
 class TargetHsm(HsmState):
-    """`target-hsm`: the HSM that receives the keys. Only release 0.1.0 wrote `provisioning`."""
+    """`target-hsm`: the HSM that receives the keys. Only old journals have `provisioning`."""
 
     provisioned: NotRequired[bool]
 

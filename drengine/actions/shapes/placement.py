@@ -83,8 +83,8 @@ class PlannedCandidate(TypedDict):
         has_domain: whether it has a security domain, or is getting one.
         has_keys: whether it has keys, or is getting them. The run checks that again.
         missing_keys: the inventory's key versions that it lacks, if its keys were listed.
-        asks_again: a new administrator voids the adoption's approval. Without this, as in plans of
-            0.4.0, any change of the administrators stops the run.
+        asks_again: a new administrator voids the adoption's approval. Without this, any change of
+            the administrators stops the run.
     """
 
     id: str

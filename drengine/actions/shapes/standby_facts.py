@@ -79,7 +79,7 @@ class RefreshChanges(TypedDict):
         vanished: [name, version] of the key versions that only the standby has.
         weakened: a description of each version that permits less than on the standby.
         administrators: the principals that became administrators since the last refresh.
-        standby_users, standby_unread: the members of `StandbyConsumers`, unless they are empty.
+        standby_users, standby_unread: the members of `StandbyConsumers`.
     """
 
     source: str

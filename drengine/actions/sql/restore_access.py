@@ -276,7 +276,7 @@ def _list_approved(ctx: StepContext, causes: Sequence[AccessCause]) -> list[Acce
     approved = [*stored_repairs(ctx).get("changes", ()), *list_requests(access)]
     if access.get("repair"):
         return approved
-    # Without that input, an approval has always covered what follows from a cause.
+    # Without that input, an approval covers what follows from a cause.
     missing_keys = [key for key in access.get("keys", ()) if key["problem"] == MISSING]
     approved += [{"recover": key_name(key["kid"])} for key in missing_keys]
     without_identity = {row["id"] for row in access.get("instances", ()) if not row["principal"]}

@@ -56,10 +56,14 @@ _FIELD_COUNTS: Final = {
     "login": 4,
     "database": 5,
 }
+_SAVE_AGAIN: Final = (
+    "Don't repeat the change. Save the check script's output with sqlcmd -u -o FILE, and submit"
+    " that."
+)
 _WRAPPED: Final = block(
     RULE,
     "it is incomplete: lines of the output are wrapped or cut off",
-    "Don't repeat the change. Save the check script's output with sqlcmd -o FILE, and submit that.",
+    _SAVE_AGAIN,
 )
 _CHECK_AGAIN: Final = "Run the check script again, and submit all that it prints."
 _CHANGE_FIRST: Final = "Run the change script, restart SQL Server, then run the check script."
@@ -342,6 +346,9 @@ def _find_other_origin(rows: Sequence[Sequence[str]], expects: JsonObject) -> Fi
         why = f"it is the output for {run}, not for {expects['run']}"
         return block(RULE, why, "Submit the output of this instance's own check script.")
     server = next((row[1] for row in rows if row[0] == "server"), "")
+    if "\N{REPLACEMENT CHARACTER}" in server:
+        why = f"it isn't saved as Unicode, so the name {server} can't be read"
+        return block(RULE, why, _SAVE_AGAIN)
     if server and server.lower() != str(expects["instance"]).lower():
         why = f"the script was run on {server}, not on {expects['instance']}"
         return block(RULE, why, f"Run it on {expects['instance']}.")

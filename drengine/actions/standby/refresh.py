@@ -198,13 +198,9 @@ async def observe_refresh_changes(ctx: StepContext) -> RefreshChanges:
         "source": difference["source"],
         "target": difference["target"],
         "unread": difference["unread"],
+        "standby_users": users["users"],
+        "standby_unread": users["unread"],
     }
-    # An approval is bound to these facts, and they are read again right before the restore. The
-    # entries are absent when they are empty, so that approvals of earlier versions stay valid.
-    if users["users"]:
-        facts["standby_users"] = users["users"]
-    if users["unread"]:
-        facts["standby_unread"] = users["unread"]
     if difference["unread"]:
         return facts
     added = {

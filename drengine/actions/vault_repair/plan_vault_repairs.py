@@ -123,7 +123,7 @@ def find_approved(approved: Sequence[VaultChange], change: VaultChange) -> Vault
     if "change" in change:
         of_keys = [shown for shown in approved if "change" in shown]
         return cast("VaultChange | None", find_approval(of_keys, change))
-    # Releases up to 0.8.0 planned no `list` for Event Hubs. What was approved then is sent.
+    # An open run's plan may lack `list` for Event Hubs. What was approved is sent.
     usual = {name: value for name, value in change.items() if name != "permissions"}
     if usual != change and usual in approved:
         return cast("VaultChange", usual)

@@ -95,7 +95,7 @@ class ProveVaultConsumers(ReadAction):
             "unsettled": [chain.consumer.name for chain in open_chains if chain.access.key_use],
             "restored": describe_changes(list_sent(ctx), reading),
             "revoked": revoked,
-            UNPLANNED: _list_late_servers(ctx, chains),
+            UNPLANNED: _list_other_consumers(chains),
             "server_databases": await read_server_statuses(
                 ctx.cloud, (row.consumer for row in chains)
             ),
@@ -116,10 +116,9 @@ class ProveVaultConsumers(ReadAction):
         return f"{recover_command(ctx)} --new --out plan.json"
 
 
-def _list_late_servers(ctx: StepContext, chains: Sequence[AccessChain]) -> list[str]:
-    """Return the servers and databases that were revalidated. Only this step shows them back."""
-    asked = {server for outputs in ctx.outputs.values() for server in outputs.get("asked", ())}
-    return [chain.consumer.name for chain in chains if chain.consumer.id in asked]
+def _list_other_consumers(chains: Sequence[AccessChain]) -> list[str]:
+    """Return the consumers that aren't managed instances. Only this step shows them back."""
+    return [chain.consumer.name for chain in chains if chain.consumer.type != MANAGED_INSTANCE]
 
 
 def _judge_chains(ctx: StepContext, reading: AccessReading) -> list[AccessChain]:

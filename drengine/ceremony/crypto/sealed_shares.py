@@ -17,9 +17,10 @@ from cryptography.hazmat.primitives.serialization import load_der_public_key
 from drengine.ceremony.crypto.jwe import Entropy, SoftwareKey, open_with, seal_to_key
 from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import check_signature
-from drengine.ceremony.documents.encoding import KeyAgreement, encode_base64url, parse_jwe
+from drengine.ceremony.documents.encoding import KeyAgreement, parse_jwe
 from drengine.ceremony.documents.fields import comparable
 from drengine.ceremony.documents.request import require_valid
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import CeremonyError, InputFileError, QuorumError, ShareError
 from drengine.common.shell import command
 

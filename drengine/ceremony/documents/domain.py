@@ -15,12 +15,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from drengine.ceremony.documents import encoding
-from drengine.ceremony.documents.encoding import (
-    CompactJwe,
-    KeyAgreement,
-    encode_base64url,
-    parse_jwe,
-)
+from drengine.ceremony.documents.encoding import CompactJwe, KeyAgreement, parse_jwe
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import CeremonyError, DomainError, InputFileError
 from drengine.estate.document_shapes import DomainDescription
 

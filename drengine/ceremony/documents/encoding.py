@@ -6,7 +6,6 @@ the same bytes. Size and nesting are limited before anything is parsed.
 
 from __future__ import annotations
 
-import base64
 import json
 import re
 from collections.abc import Mapping, Sequence
@@ -14,6 +13,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NoReturn
 
+from drengine.common import base64_text
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import CeremonyError
 from drengine.common.text import utf8_bytes
 
@@ -25,26 +26,11 @@ _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+(?:"|\\?\Z)', re.DOTALL)
 _DIGEST_BYTES: Final = 32
 
 
-def encode_base64(data: bytes) -> str:
-    """Write bytes as ordinary base64, for JSON."""
-    return base64.b64encode(data).decode("ascii")
-
-
-def decode_base64(text: str) -> bytes:
-    """Read ordinary base64; raise `ValueError` if it is invalid."""
-    return base64.b64decode(text, validate=True)
-
-
-def encode_base64url(data: bytes) -> str:
-    """Write bytes as base64url without padding."""
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
-
-
 def decode_base64url(text: str, where: str) -> bytes:
     """Read base64url without padding, in its one canonical spelling."""
     if not _BASE64URL.match(text) or len(text) % 4 == 1:
         raise CeremonyError(f"{where} is not base64url without padding")
-    data = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+    data = base64_text.decode_base64url(text)
     if encode_base64url(data) != text:
         raise CeremonyError(f"{where} is base64url with stray bits at its end")
     return data

@@ -10,9 +10,12 @@ import re
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from typing import Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
+
+import msgspec
 
 from drengine.ceremony.documents import encoding
+from drengine.common.base64_text import encode_base64url
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import CeremonyError, InputFileError
 from drengine.common.text import utf8_bytes
@@ -20,7 +23,8 @@ from drengine.common.text import utf8_bytes
 _T = TypeVar("_T")
 
 MAX_TEXT: Final = 240
-_HEX_DIGEST: Final = re.compile(r"[0-9a-f]{64}\Z")
+_HexDigest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
+_Ascii = Annotated[str, msgspec.Meta(pattern=r"^[\x00-\x7f]*\Z")]
 _INVISIBLE: Final = re.compile(
     "[\u00ad\u034f\u061c\u115f\u1160\u17b4\u17b5\u180b-\u180f\u200b-\u200f\u202a-\u202e"
     "\u2060-\u206f\u2800\u3164\ufe00-\ufe0f\ufeff\uffa0\ufff0-\ufff8"
@@ -126,12 +130,24 @@ class Fields:
     def _quote_name(self, name: str) -> str:
         return f"'{self._inside}{name}'"
 
+    def typed(self, name: str, kind: type[_T], expected: str) -> _T:
+        """Return a member as the type `kind`; `expected` describes that type in the error."""
+        try:
+            return msgspec.convert(self.raw(name), kind)
+        except msgspec.ValidationError:
+            # The library's message may quote the value, which may be a share.
+            raise CeremonyError(f"{self._quote_name(name)} is not {expected}") from None
+
+    def string(self, name: str) -> str:
+        """Return any string."""
+        return self.typed(name, str, "a string")
+
     def text(self, name: str, *, empty: bool = False) -> str:
         """Return a printable text of at most `MAX_TEXT` characters, at least one of them visible.
 
         With `empty`, the empty string is accepted too.
         """
-        value = encoding.text(self.raw(name), self._quote_name(name))
+        value = self.string(name)
         if empty and not value:
             return value
         if not is_plain_text(value) or not has_visible(value):
@@ -140,24 +156,20 @@ class Fields:
 
     def choice(self, name: str, choices: Sequence[str]) -> str:
         """Return a string that is one of `choices`."""
-        value = encoding.text(self.raw(name), self._quote_name(name))
+        value = self.string(name)
         if value not in choices:
             raise CeremonyError(f"{self._quote_name(name)} is not one of {', '.join(choices)}")
         return value
 
     def flag(self, name: str) -> bool:
         """Return true or false."""
-        value = self.raw(name)
-        if not isinstance(value, bool):
-            raise CeremonyError(f"{self._quote_name(name)} is neither true nor false")
-        return value
+        return self.typed(name, bool, "true or false")
 
     def number(self, name: str, *, least: int, most: int) -> int:
         """Return an integer in a range."""
-        value = encoding.integer(self.raw(name), self._quote_name(name))
-        if not least <= value <= most:
-            raise CeremonyError(f"{self._quote_name(name)} is {value}; expected {least} to {most}")
-        return value
+        kind: Any = Annotated[int, msgspec.Meta(ge=least, le=most)]
+        number: int = self.typed(name, kind, f"an integer from {least} to {most}")
+        return number
 
     def time(self, name: str) -> int:
         """Return epoch milliseconds."""
@@ -165,10 +177,7 @@ class Fields:
 
     def digest(self, name: str) -> str:
         """Return a SHA-256 as 64 lower-case hex digits."""
-        value = encoding.text(self.raw(name), self._quote_name(name))
-        if not _HEX_DIGEST.match(value):
-            raise CeremonyError(f"{self._quote_name(name)} is not a SHA-256 in hex")
-        return value
+        return self.typed(name, _HexDigest, "a SHA-256 in hex")
 
     def thumbprint(self, name: str) -> str:
         """Return an x5t#S256."""
@@ -176,7 +185,7 @@ class Fields:
 
     def binary(self, name: str, *, sizes: Sequence[int]) -> bytes:
         """Decode a base64url member; refuse it unless its length in bytes is one of `sizes`."""
-        value = encoding.text(self.raw(name), self._quote_name(name))
+        value = self.string(name)
         decoded = encoding.decode_base64url(value, self._quote_name(name))
         if len(decoded) not in sizes:
             raise CeremonyError(f"{self._quote_name(name)} has {len(decoded)} bytes")
@@ -184,14 +193,11 @@ class Fields:
 
     def ascii(self, name: str) -> str:
         """Return an ASCII string of any length."""
-        value = encoding.text(self.raw(name), self._quote_name(name))
-        if not value.isascii():
-            raise CeremonyError(f"{self._quote_name(name)} is not ASCII text")
-        return value
+        return self.typed(name, _Ascii, "ASCII text")
 
     def require_equal(self, name: str, expected: str) -> None:
         """Refuse the member unless it is the expected string."""
-        if encoding.text(self.raw(name), self._quote_name(name)) != expected:
+        if self.string(name) != expected:
             raise CeremonyError(
                 f"{self._quote_name(name)} is not the text that drengine writes there"
             )
@@ -204,9 +210,7 @@ class Fields:
         self, name: str, read: Callable[[Fields], _T], *, least: int, most: int
     ) -> list[_T]:
         """Parse a list of `least` to `most` objects, each with `read`; refuse unknown members."""
-        raw_objects = encoding.elements(
-            self.raw(name), self._quote_name(name), least=least, most=most
-        )
+        raw_objects = self._list(name, least, most)
         return [
             read_object(member, self._quote_name(f"{name}[{index}]"), read, f"{name}[{index}].")
             for index, member in enumerate(raw_objects)
@@ -214,11 +218,16 @@ class Fields:
 
     def texts(self, name: str, *, most: int) -> tuple[str, ...]:
         """Return a list of at most `most` texts, each of them non-empty and printable."""
-        raw_texts = encoding.elements(self.raw(name), self._quote_name(name), least=0, most=most)
+        raw_texts = self._list(name, 0, most)
         reader = Fields(
             {str(index): text for index, text in enumerate(raw_texts)}, "it", f"{name}."
         )
         return tuple(reader.text(str(index)) for index in range(len(raw_texts)))
+
+    def _list(self, name: str, least: int, most: int) -> list[object]:
+        kind: Any = Annotated[list[Any], msgspec.Meta(min_length=least, max_length=most)]
+        elements: list[object] = self.typed(name, kind, f"a list of {least} to {most} elements")
+        return elements
 
 
 def json_of(document: Any) -> dict[str, Any]:
@@ -235,7 +244,7 @@ def json_of(document: Any) -> dict[str, Any]:
 
 def _to_json_value(value: object) -> object:
     if isinstance(value, bytes):
-        return encoding.encode_base64url(value)
+        return encode_base64url(value)
     if isinstance(value, tuple):
         return [_to_json_value(member) for member in value]
     return json_of(value) if is_dataclass(value) else value

@@ -16,6 +16,7 @@ from drengine.ceremony.documents.fields import CLASSES, Fields, comparable, json
 from drengine.ceremony.documents.spoken_code import code_of, words_of
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.common.errors import CeremonyError, QuorumError
+from drengine.common.text import format_duration
 
 REQUEST_TYPE: Final = "drengine/ceremony-request/v1"
 MAX_REQUEST_BYTES: Final = 32 * 1024
@@ -254,7 +255,7 @@ def require_valid(request: CeremonyRequest, now_ms: int) -> None:
     if now_ms >= request.expires_ms:
         raise CeremonyError(
             f"the request of ceremony {request.ceremony} expired "
-            f"{(now_ms - request.expires_ms) // 60_000} minutes ago by this machine's clock",
+            f"{format_duration(now_ms - request.expires_ms)} ago by this machine's clock",
             hint="Check this clock. The combiner opens a new ceremony; shares given to the old "
             "request cannot be used for it.",
         )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from drengine.ceremony.documents.encoding import decode_base64, encode_base64, load_json, text
+from drengine.ceremony.documents.encoding import load_json, text
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import CeremonyError
 

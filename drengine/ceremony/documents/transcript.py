@@ -11,12 +11,14 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+
+import msgspec
 
 from drengine.ceremony.documents import encoding
 from drengine.ceremony.documents.domain import MAX_CUSTODIANS
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.fields import Fields, json_of, read_canonical, read_object
+from drengine.common.base64_text import encode_base64
 from drengine.common.canonical_json import JsonObject, canonical, sha256_hex
 from drengine.common.errors import CeremonyError, VerificationError
 
@@ -170,16 +172,13 @@ def _parse_transcript(data: bytes) -> Transcript:
 
 def _read_next_entry(transcript: Transcript, fields: Fields) -> None:
     """Read an entry, check that it continues the chain, and append it to `transcript`."""
-    body = fields.raw("body")
     seq = fields.number("seq", least=0, most=MAX_ENTRIES)
-    if not isinstance(body, dict):
-        raise CeremonyError(f"the body of entry {seq} is not an object")
     entry = TranscriptEntry(
         seq,
         fields.time("at_ms"),
         fields.choice("kind", KINDS),
         fields.text("actor"),
-        body,
+        fields.typed("body", dict[str, Any], "an object"),
         fields.digest("prev"),
     )
     last_ms = transcript.entries[-1].at_ms if transcript.entries else 0
@@ -196,6 +195,8 @@ SENTENCE: Final = (
     "for {ms} ms, and nowhere else that drengine knows of."
 )
 _MAX_NUMBER: Final = 2**53
+_Group = Annotated[tuple[str, ...], msgspec.Meta(min_length=2, max_length=MAX_CUSTODIANS)]
+_Twins = Annotated[tuple[_Group, ...], msgspec.Meta(max_length=MAX_CUSTODIANS)]
 
 
 # Custodians sign their contributions before there is a blob. This is signed afterwards, by a key
@@ -252,10 +253,10 @@ def _read_provenance(fields: Fields) -> BlobProvenance:
         at_ms=fields.time("at_ms"),
         blob_sha256=fields.digest("blob_sha256"),
         blob_size=fields.number("blob_size", least=1, most=_MAX_NUMBER),
-        exchange_subject=encoding.text(fields.raw("exchange_subject"), "'made.exchange_subject'"),
+        exchange_subject=fields.string("exchange_subject"),
         custodians=fields.texts("custodians", most=MAX_CUSTODIANS),
         misfits=tuple(fields.objects("misfits", _read_misfit, least=0, most=MAX_CUSTODIANS)),
-        twins=_read_twins(fields.raw("twins")),
+        twins=fields.typed("twins", _Twins, "a list of groups of two or more custodians"),
         plain_ms=fields.number("plain_ms", least=1, most=_MAX_NUMBER),
         memory_locked=fields.flag("memory_locked"),
         swap_active=fields.flag("swap_active"),
@@ -265,19 +266,7 @@ def _read_provenance(fields: Fields) -> BlobProvenance:
 
 def _read_misfit(fields: Fields) -> tuple[str, str]:
     """Return the custodian's x5t#S256 and the reason for one share that was not used."""
-    return fields.thumbprint("x5t_256"), encoding.text(fields.raw("why"), "'made.misfits.why'")
-
-
-def _read_twins(value: object) -> tuple[tuple[str, ...], ...]:
-    """Read the groups of two or more custodians who gave the same share."""
-    groups = encoding.elements(value, "'made.twins'", least=0, most=MAX_CUSTODIANS)
-    return tuple(
-        tuple(
-            encoding.text(custodian, "'made.twins'")
-            for custodian in encoding.elements(group, "'made.twins'", least=2, most=MAX_CUSTODIANS)
-        )
-        for group in groups
-    )
+    return fields.thumbprint("x5t_256"), fields.string("why")
 
 
 def describe_exposure(provenance: BlobProvenance, request: CeremonyRequest) -> str:

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.fields import require_text
 from drengine.ceremony.documents.register import Enrolment, PossessionProof
 from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.workers.messages import KeySource, TokenSource, write_order
 from drengine.ceremony.workers.spawn import run_key_worker
+from drengine.common.base64_text import decode_base64
 from drengine.common.files import require_new, write_new
 from drengine.common.keyfiles.encryption import require_long_passphrase
 from drengine.common.system import CARRIED_MODE

@@ -9,7 +9,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.domain_file import read_domain_file
 from drengine.ceremony.workers.messages import (
     CombineReport,
@@ -19,6 +18,7 @@ from drengine.ceremony.workers.messages import (
     write_order,
 )
 from drengine.ceremony.workers.spawn import ask_child, start_line
+from drengine.common.base64_text import decode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.files import read_file, require_new, write_new
 

@@ -18,7 +18,6 @@ from drengine.ceremony.crypto.sealed_shares import (
 )
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.fields import require_text
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request, require_valid
 from drengine.ceremony.documents.spoken_code import compare_words
@@ -26,6 +25,7 @@ from drengine.ceremony.workers.keys import find_certificate
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource, TokenSource, write_order
 from drengine.ceremony.workers.spawn import run_key_worker
 from drengine.ceremony.workers.token import token_certificate
+from drengine.common.base64_text import decode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, DomainError, QuorumError
 from drengine.common.text import utf8_bytes

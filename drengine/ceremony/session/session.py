@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Any, Final
 from drengine.ceremony.crypto.certificates import subject_of, thumbprint_of
 from drengine.ceremony.crypto.recover import load_exchange_certificate, refuse_custodian_certificate
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.fields import require_text
 from drengine.ceremony.documents.register import describe_conflict
 from drengine.ceremony.documents.request import (
@@ -49,6 +48,7 @@ from drengine.ceremony.session.socket import (
 from drengine.ceremony.workers.channel import error_location
 from drengine.ceremony.workers.keeper import KeyProcess
 from drengine.ceremony.workers.messages import CombineSharesOrder
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.errors import (
     CeremonyError,
     DrError,
@@ -58,6 +58,7 @@ from drengine.common.errors import (
 )
 from drengine.common.files import replace_file, write_new
 from drengine.common.shell import command
+from drengine.common.text import format_duration
 
 if TYPE_CHECKING:
     from drengine.ceremony.documents.register import CustodianRegister
@@ -385,8 +386,8 @@ class CeremonySession:
             return
         self._clock_offset_ms = offset_ms
         draft = remark(
-            f"this machine's clock was set: it shows {abs(offset_ms) // 60_000} minutes "
-            f"{'less' if offset_ms < 0 else 'more'} than have passed since the ceremony was "
+            f"this machine's clock was set: it shows {format_duration(abs(offset_ms))} "
+            f"{'less' if offset_ms < 0 else 'more'} than has passed since the ceremony was "
             "opened; the request's time goes by what has passed"
         )
         try:

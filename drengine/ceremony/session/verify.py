@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 from drengine.ceremony.crypto.sealed_shares import check_attestation, find_duplicate
 from drengine.ceremony.documents.contribution import Attestation, is_signed_by, parse_attestation
 from drengine.ceremony.documents.domain import MIN_REQUIRED, inspect_restore_blob
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import describe_conflict
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.documents.transcript import (
@@ -24,6 +23,7 @@ from drengine.ceremony.documents.transcript import (
     read_provenance,
     read_transcript,
 )
+from drengine.common.base64_text import decode_base64
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.common.errors import DrError, VerificationError
 from drengine.common.times import utc_seconds

@@ -15,10 +15,10 @@ from drengine.ceremony.crypto import recover
 from drengine.ceremony.crypto.certificates import listed_thumbprint, subject_of, thumbprint_of
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import CustodianKey, open_key_file
 from drengine.ceremony.workers.messages import CombineRequest, CustodianUsed, read_order
+from drengine.common.base64_text import encode_base64
 from drengine.common.errors import QuorumError, ShareError
 
 if TYPE_CHECKING:

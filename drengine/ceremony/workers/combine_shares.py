@@ -25,10 +25,10 @@ from drengine.ceremony.crypto.sealed_shares import (
 )
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.messages import CombineSharesOrder, read_order
+from drengine.common.base64_text import encode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, DomainError, QuorumError, ShareError
 

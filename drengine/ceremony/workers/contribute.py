@@ -28,13 +28,13 @@ from drengine.ceremony.documents.contribution import (
     sign_statement,
 )
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
 from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.hardening import system_name
 from drengine.ceremony.workers.keys import open_signing_key
 from drengine.ceremony.workers.messages import ContributeOrder, read_order
 from drengine.ceremony.workers.token import open_holder
+from drengine.common.base64_text import encode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import DomainError, ShareError
 

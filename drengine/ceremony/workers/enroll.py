@@ -22,7 +22,7 @@ from cryptography.x509.oid import NameOID
 from drengine.ceremony.crypto.certificates import thumbprint_of
 from drengine.ceremony.crypto.jwe import Entropy, open_with, seal_to_key
 from drengine.ceremony.documents.contribution import public_bytes
-from drengine.ceremony.documents.encoding import KeyAgreement, encode_base64, parse_jwe
+from drengine.ceremony.documents.encoding import KeyAgreement, parse_jwe
 from drengine.ceremony.documents.register import (
     NONCE_BYTES,
     Challenge,
@@ -34,6 +34,7 @@ from drengine.ceremony.workers.channel import serve_once
 from drengine.ceremony.workers.keys import open_signing_key
 from drengine.ceremony.workers.messages import read_order
 from drengine.ceremony.workers.token import open_holder
+from drengine.common.base64_text import encode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, ShareError
 from drengine.common.keyfiles.encryption import encrypt_private_key

@@ -24,12 +24,12 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from drengine.ceremony.documents.contribution import public_bytes
-from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.transcript import BlobProvenance, read_provenance
 from drengine.ceremony.workers import messages, spawn
 from drengine.ceremony.workers.channel import Traced, require_untraced
 from drengine.ceremony.workers.hardening import continue_in_fork, harden
 from drengine.ceremony.workers.messages import CombineSharesOrder
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, DrError
 

@@ -12,8 +12,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.common import errors
+from drengine.common.base64_text import decode_base64, encode_base64
 
 _ERRORS_BY_NAME: Final[dict[str, type[errors.DrError]]] = {
     kind.__name__: kind

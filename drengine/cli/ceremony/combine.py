@@ -265,8 +265,8 @@ def _pop_verified_blob(response: dict[str, Any], session: Path) -> bytes:
             claims, or is not for the exchange certificate of the ceremony's request.
     """
     from drengine.ceremony.documents.domain import inspect_restore_blob  # noqa: PLC0415 - lazy
-    from drengine.ceremony.documents.encoding import decode_base64  # noqa: PLC0415 - lazy
     from drengine.ceremony.documents.request import MAX_REQUEST_BYTES, parse_request  # noqa: PLC0415 - lazy
+    from drengine.common.base64_text import decode_base64  # noqa: PLC0415 - lazy
     from drengine.common.files import read_file  # noqa: PLC0415 - lazy
 
     request_bytes = read_file(

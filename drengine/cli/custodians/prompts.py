@@ -184,8 +184,8 @@ def add_contributions(session: Path, files: Sequence[Path]) -> dict[str, Any]:
         CeremonyError: a contribution is refused; the message names its file.
     """
     from drengine.ceremony.documents.contribution import MAX_SHARE_BYTES  # noqa: PLC0415 - lazy for --help
-    from drengine.ceremony.documents.encoding import encode_base64  # noqa: PLC0415 - lazy for --help
     from drengine.ceremony.session.socket import ask_session  # noqa: PLC0415 - lazy for --help
+    from drengine.common.base64_text import encode_base64  # noqa: PLC0415 - lazy for --help
 
     progress: dict[str, Any] = {}
     for path in files:

@@ -35,7 +35,7 @@ from drengine.common.errors import (
     KitUnavailable,
 )
 from drengine.common.system import discard_input, has_input
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.common.times import SKEW_MS, describe_clock_ahead
 from drengine.engine.trust.approvers import Approver
 from drengine.engine.trust.signatures import Signer
@@ -387,7 +387,7 @@ def _describe_age(call: KitCall | None, now_ms: int) -> Iterator[str]:
         yield f"⚠ Sent by {call.operator}, and dated in the future: {advice}."
         return
     minutes = (now_ms - call.at_ms) // 60_000
-    age = spell_ms(minutes * 60_000) if minutes > 0 else "less than a minute"
+    age = format_duration(minutes * 60_000) if minutes > 0 else "less than a minute"
     text = f"Sent by {call.operator} {age} ago."
     if minutes >= _OLD_MINUTES:
         yield f"⚠ {text} Ask whether the run still needs it."

@@ -107,8 +107,8 @@ def _format_coverage(
 @output.output_option
 def diff_command(*, run: str, other: str, output_format: str) -> int:
     """Compare RUN with OTHER: verdict, objectives, criteria, time of each step."""
+    from drengine.common.text import format_duration  # noqa: PLC0415 - as above
     from drengine.evidence.operations.compare import compare_runs  # noqa: PLC0415 - loads the evidence rules
-    from drengine.evidence.text import duration  # noqa: PLC0415 - as above
 
     with Home.from_environment().open(only_reads=True) as store:
         difference = compare_runs(store, find_run(store, run), find_run(store, other))
@@ -135,7 +135,7 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
     if not changed_steps:
         output.say("No step differs.")
     for row in changed_steps:
-        times = f"{duration(row['was_ms'])} → {duration(row['is_ms'])}"
+        times = f"{format_duration(row['was_ms'])} → {format_duration(row['is_ms'])}"
         status_change = (
             "" if row["was"] == row["is"] else f"  {row['was'] or '—'} → {row['is'] or '—'}"
         )
@@ -147,8 +147,9 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
 @output.output_option
 def trends_command(*, output_format: str) -> int:
     """Show times, deviations and slowest steps of every run in this state directory."""
+    from drengine.common.text import format_duration  # noqa: PLC0415 - as above
     from drengine.evidence.operations.compare import trends  # noqa: PLC0415 - loads the evidence rules
-    from drengine.evidence.text import duration, utc  # noqa: PLC0415 - as above
+    from drengine.evidence.text import utc  # noqa: PLC0415 - as above
 
     home = Home.from_environment()
     rows = trends(home, Terminal(home))
@@ -156,7 +157,9 @@ def trends_command(*, output_format: str) -> int:
         return output.emit("drengine/trends/v1", {"runs": rows})
     for row in rows:
         banner = output.banner(row["class"], lab=row["lab"])
-        slowest_steps = ", ".join(f"{name} {duration(ms)}" for name, ms in row["slowest"].items())
+        slowest_steps = ", ".join(
+            f"{name} {format_duration(ms)}" for name, ms in row["slowest"].items()
+        )
         output.say(f"{banner} {row['run']} {utc(row['began_ms'])}  {row['result']}")
         rto = f"RTO {_format_recovery_time(row['rto'], row['rto_ms'])}{_format_rto_change(row)}"
         rpo = f"RPO {_format_recovery_time(row['rpo'], row['rpo_ms'])}"
@@ -170,17 +173,17 @@ def _format_recovery_time(status: str, ms: int | None) -> str:
     `status` says whether the objective was reached. It is returned instead if nothing was measured,
     or if it is `not yet` because the run hasn't ended.
     """
-    from drengine.evidence.text import duration  # noqa: PLC0415 - on this path only
+    from drengine.common.text import format_duration  # noqa: PLC0415 - on this path only
 
-    return status if ms is None or status == "not yet" else duration(ms)
+    return status if ms is None or status == "not yet" else format_duration(ms)
 
 
 def _format_rto_change(row: dict[str, Any]) -> str:
     """Format how the RTO changed since the previous run of its kind; empty if either has none."""
-    from drengine.evidence.text import duration  # noqa: PLC0415 - on this path only
+    from drengine.common.text import format_duration  # noqa: PLC0415 - on this path only
 
     previous_ms, current_ms = row["rto_before_ms"], row["rto_ms"]
     if previous_ms is None or current_ms is None:
         return ""
     sign = "+" if current_ms >= previous_ms else "-"
-    return f" ({sign}{duration(abs(current_ms - previous_ms))})"
+    return f" ({sign}{format_duration(abs(current_ms - previous_ms))})"

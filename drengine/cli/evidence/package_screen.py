@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from drengine.cli import output
-from drengine.common.text import format_count, one_line, shorten
+from drengine.common.text import format_count, format_duration, one_line, shorten
 from drengine.evidence.bundle.compare_facts import is_this_build
 from drengine.evidence.bundle.reviews import CheckedReview
 from drengine.evidence.bundle.seal import MISSING
@@ -15,7 +15,7 @@ from drengine.evidence.facts.types import ObjectiveFacts
 from drengine.evidence.operations.package import PackageCheck
 from drengine.evidence.report.judgement import Judgement
 from drengine.evidence.report.read_back import recovers
-from drengine.evidence.text import duration, join_names, utc
+from drengine.evidence.text import join_names, utc
 from drengine.runs.status.board import HEALTH_SYMBOLS
 
 _MOST_PROBLEMS: Final = 4
@@ -79,9 +79,9 @@ def _describe_objective(objective: ObjectiveFacts, time_label: str) -> str:
     if objective.actual_ms is None or objective.actual_ms < 0:
         return f"{name} not measured."
     if objective.target_ms is None:
-        return f"{name} {duration(objective.actual_ms)}."
-    target = f"{objective.label} {duration(objective.target_ms)}"
-    return f"{name} {duration(objective.actual_ms)} ({target}: {objective.reached})."
+        return f"{name} {format_duration(objective.actual_ms)}."
+    target = f"{objective.label} {format_duration(objective.target_ms)}"
+    return f"{name} {format_duration(objective.actual_ms)} ({target}: {objective.reached})."
 
 
 def _list_cautions(check: PackageCheck, judgement: Judgement) -> Iterator[str]:

@@ -13,7 +13,7 @@ import click
 from drengine.cli import output
 from drengine.cli.output import output_option
 from drengine.common.shell import command
-from drengine.common.text import format_count, one_line, spell_ms
+from drengine.common.text import format_count, format_duration, one_line
 from drengine.fleet.board import Board, read_board
 from drengine.fleet.open import NO_WORKER, open_fleet
 from drengine.host.home import Home
@@ -137,7 +137,7 @@ def _run_lines(board: Board, runs: Sequence[RunSummary], now_ms: int) -> Iterato
         if run.copy:  # a rehearsal HSM that isn't purged yet
             yield f"    ⚠ {run.copy}"
         for wait in run.needed[:_MAX_WAITS_SHOWN]:
-            duration = spell_ms(max(now_ms - wait.since_ms, 0))
+            duration = format_duration(max(now_ms - wait.since_ms, 0))
             yield f"    Needed: {role_in_words(wait.who)}, for {duration}: {one_line(wait.title)}"
         if hidden_waits := run.needed[_MAX_WAITS_SHOWN:]:
             yield f"    and for {format_count(len(hidden_waits), 'more step')}"

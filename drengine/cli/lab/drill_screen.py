@@ -17,7 +17,7 @@ from drengine.cli.progress import Lines
 from drengine.cli.screen import render_rows
 from drengine.common.clock import Clock
 from drengine.common.shell import command
-from drengine.common.text import clock_ms, one_line, shorten, spell_ms
+from drengine.common.text import clock_ms, format_duration, one_line, shorten
 from drengine.common.times import minutes
 from drengine.drills.drill import (
     PACKAGE,
@@ -237,7 +237,7 @@ class DrillScreen:
         texts.insert(0, " ".join(filter(None, (key_count, keys, to_do))))
         if self._verbose:
             if result.simulated_ms is not None:
-                texts.append(f"Recovery time: {spell_ms(result.simulated_ms)} (simulated).")
+                texts.append(f"Recovery time: {format_duration(result.simulated_ms)} (simulated).")
             texts.append(result.measured)
             texts += [f"○ {task}" for task in tasks]
         return texts
@@ -310,7 +310,7 @@ def _format_verdict(result: DrillResult, code: int) -> str:
     """
     judgement = result.judgement
     if result.simulated_ms is not None and not result.keys_back:
-        took = f"in {spell_ms(result.simulated_ms)} (simulated time)"
+        took = f"in {format_duration(result.simulated_ms)} (simulated time)"
         judgement = replace(judgement, verdict=f"{judgement.verdict} {took}")
     symbol, _ = HEALTH_SYMBOLS[judgement.health if code in (0, OBJECTIVE_MISSED) else Health.DOWN]
     return f"{symbol} {judgement.headline}{', nothing lost' if judgement.has_lost_nothing else ''}"
@@ -345,7 +345,7 @@ def _keys_back_lines(result: DrillResult) -> Iterator[str]:
     back = result.keys_back
     if back is None:
         return
-    keys_back = f"The keys were back after {spell_ms(back.after_loss_ms)} (simulated)"
+    keys_back = f"The keys were back after {format_duration(back.after_loss_ms)} (simulated)"
     limit = f"Azure's {minutes(back.window_ms)} limit for automatic healing"
     if back.inaccessible_ms is None:
         yield f"{keys_back}, before any database was inaccessible."
@@ -375,9 +375,7 @@ def _keys_back_event(view: RunView) -> str:
     soak_ms = view.root.first_record["inputs"].get("soak")
     if not soak_ms:
         return "The keys are back"
-    return (
-        f"The keys are back; watching for {soak_ms / 60_000:g} min that the databases stay online"
-    )
+    return f"The keys are back; watching for {minutes(soak_ms)} that the databases stay online"
 
 
 def _slow_rebuild_line(drill_name: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from drengine.common.times import whole_minutes
 from drengine.estate.consumers.auto_heal import IF_LATE
 from drengine.runs.status.auto_heal import AutoHealEstimate, format_deadline_time
 
@@ -16,7 +17,7 @@ def describe_deadline(
     if now_ms >= estimate.ends_ms:
         text = f"Passed at {time}. Without auto-heal, inaccessible databases {IF_LATE}."
     else:
-        left = f"{(estimate.ends_ms - now_ms) // 60_000} min left"
+        left = f"{whole_minutes(estimate.ends_ms - now_ms)} left"
         end = f"ends at {time} ({left})"
         if estimate.is_upper_bound:
             end = f"ends by {time} (at most {left}), and may have ended"

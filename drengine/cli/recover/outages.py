@@ -13,7 +13,7 @@ import click
 
 from drengine.cli import output
 from drengine.cli.asking import say_above_question
-from drengine.common.errors import DrError
+from drengine.common.errors import DrError, GuardError, InputError, UsageError
 from drengine.common.shell import command
 from drengine.common.text import format_count, one_line
 from drengine.estate.recovery.outside_work import PresentState
@@ -29,7 +29,7 @@ _INTERRUPTED_SECONDS: Final = 2.0
 _REPEAT_SECONDS: Final = 60.0
 """How often the tenant is read while a run's screen names another outage, which may have ended."""
 
-_LONGEST_STORE_NAME: Final = 24
+_UNREAD_WIDTH: Final = 160
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,9 @@ class OutageReport:
                 yield
             self._show_before_exit()
         except DrError as error:
-            self._show_before_exit()
+            # A refusal is about the incident. Any other error may come before it was shown.
+            is_refusal = isinstance(error, GuardError | InputError | UsageError)
+            self._show_before_exit(with_own=not (is_refusal or self.has_driven))
             error.details = {**(error.details or {}), **self._describe_for_json()}
             raise
         except (KeyboardInterrupt, click.Abort):
@@ -181,15 +183,17 @@ class OutageReport:
             if not self._has_concluded:
                 self.watch.refresh()
 
-    def _show_before_exit(self, *, may_wait: bool = True) -> None:
+    def _show_before_exit(self, *, may_wait: bool = True, with_own: bool = False) -> None:
         if self._has_concluded or not self.is_text:
             return
         self.stop_news()
         if may_wait:
             self.watch.wait(LIMIT_SECONDS)
-        lines = self._describe_new(self._list_others(), where="")
+        own = filter(self.watch.focus.covers, self.watch.list_outages()) if with_own else ()
+        lines = [one_line(f"✗ Outage: {self._describe(outage)}.") for outage in own]
+        lines += self._describe_new(self._list_others(), where="")
         lines += self._describe_two_copies()
-        output.say_wrapped([*lines, *self._describe_unread(with_own=False)], err=True)
+        output.say_wrapped([*lines, *self._describe_unread(with_own=with_own)], err=True)
 
     def _describe_new(
         self, outages: Sequence[TenantOutage], where: str = " in a second terminal"
@@ -243,20 +247,23 @@ class OutageReport:
                 return [one_line(f"⚠ Elsewhere, these have outages: {names}. See: {self._scan()}")]
 
     def _describe_unread(self, *, with_own: bool) -> list[str]:
-        """Return the one line on what wasn't read. A run or a plan speaks for its own store."""
+        """Return the one line on what wasn't read. A store's run or plan speaks for that store."""
         tenant, focus = self.watch.tenant, self.watch.focus
         if tenant is None:
             return [one_line(f"? Other outages weren't checked: {self.watch.why_unread}.")]
-        known = focus.written_off | {store.name for store in focus.stores if not with_own}
+        spoken_for = () if with_own or focus.groups else focus.stores
+        known = focus.written_off | {store.name for store in spoken_for}
         for outage in self.watch.list_outages():
             if outage.kind is OutageKind.SILENT_STORE:  # its own line says so
                 known |= {outage.name, *(consumer.name for consumer in outage.consumers)}
         names = [name for name in list_unread(tenant) if name not in known]
         if not names:
             return []
-        # "And 1 more" right after a subscription would read as a second subscription.
-        width = max(40, len(names[0]) + len(", ") + _LONGEST_STORE_NAME)
-        return [f"? Not checked for outages: {abbreviate(names, width)}. See: {self._scan()}"]
+        # A store stands for all its consumers, so it is the last to be only counted.
+        stores = {store.name for store in tenant.stores}
+        names.sort(key=lambda name: name not in stores)
+        shown = abbreviate(names, _UNREAD_WIDTH)
+        return [f"? Not checked for outages: {shown}. See: {self._scan()}"]
 
     def _scan(self) -> str:
         return command("drengine scan {}", self.auth).rstrip()

@@ -109,7 +109,7 @@ def show_end(
 def show_result_so_far(
     store: JournalStore, recovery: KnownRun, outages: Sequence[TenantOutage]
 ) -> None:
-    """Print a finished recovery's headline, count and losses, after a later run stops.
+    """Print a finished recovery's headline, count, losses and remarks, after a later run stops.
 
     Parameters:
         outages: those that were read since the recovery ended.
@@ -128,6 +128,7 @@ def show_result_so_far(
             output.say_wrapped(["", f"As of {counted_at}: {ended.judgement.headline}. {count}"])
         if lasting := ended.judgement.losses.lasting:
             output.say_wrapped(loss_lines(IncidentLosses(lasting, []), ended.facts))
+        output.say_wrapped(ended.judgement.remark_lines)
 
 
 def _describe_later_events(session: RecoverySession, ended: RunResult) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Any
 
 from drengine.actions.lookup.origins import find_backup_origin, find_domain_origin, read_modified_ms
 from drengine.actions.shapes.plan import as_discovered
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.driver.gate_overview import find_restoring_parts
 from drengine.estate.inventory import Inventory
 from drengine.evidence.text import minute
@@ -51,9 +51,9 @@ def _describe_age(taken_ms: int | None, situation: RecoverySituation) -> str:
     if not taken_ms:
         return "at an unknown time"
     if began_ms is None:
-        return f"{spell_ms(situation.now_ms - taken_ms)} ago"
+        return f"{format_duration(max(situation.now_ms - taken_ms, 0))} ago"
     order = "before" if taken_ms <= began_ms else "AFTER"
-    return f"{spell_ms(abs(began_ms - taken_ms))} {order} the loss"
+    return f"{format_duration(abs(began_ms - taken_ms))} {order} the loss"
 
 
 def _name_doubtful_domain(

@@ -17,7 +17,7 @@ from drengine.common.error_codes import CODES, EXIT_CODES
 from drengine.common.errors import InputError
 from drengine.common.installation import template_folder
 from drengine.common.shell import command
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.estate.azure_error_codes import SERVICE_CODES
 from drengine.runbook.suggest import did_you_mean
 from drengine.runbook.types.catalogue import ActionSpec, Catalogue, Irreversible, Parameter, Repeat
@@ -100,10 +100,10 @@ def _format_action(spec: ActionSpec) -> Iterator[str]:
     yield output.apply_style(spec.name, bold=True) + f"  {spec.title}"
     yield f"  REST      {spec.rest or 'none'}"
     yield f"  Repeat    {_describe_repeat(spec)}"
-    yield f"  Expected  {spell_ms(spec.expected_ms)} ({spec.expected_source})"
+    yield f"  Expected  {format_duration(spec.expected_ms)} ({spec.expected_source})"
     if spec.quiet_ms:
         # For this long after a request, Azure may not show its effect yet.
-        yield f'  Quiet     "absent" is not believed before {spell_ms(spec.quiet_ms)}'
+        yield f'  Quiet     "absent" is not believed before {format_duration(spec.quiet_ms)}'
     if spec.irreversible:
         yield f"  Undo      {_format_irreversible(spec.irreversible)}"
     if spec.creates:

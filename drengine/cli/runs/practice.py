@@ -8,7 +8,7 @@ from pathlib import Path
 from drengine import __version__
 from drengine.cli import output
 from drengine.cli.layout import Layout, current_layout
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.estate.recovery.assumptions import AssumptionOutcome
 from drengine.estate.recovery.practice_result import (
     PracticeResult,
@@ -30,7 +30,7 @@ def format_practice(result: PracticeResult, layout: Layout) -> list[str]:
             text += f" In a real recovery: {assumption.consequence}"
         rows.append((str(assumption.outcome), text))
     durations = [
-        f"{name} {spell_ms(ms // 1000 * 1000)}" for name, ms in result.durations_ms.items()
+        f"{name} {format_duration(ms // 1000 * 1000)}" for name, ms in result.durations_ms.items()
     ]
     left = []
     if any(leftover.commands for leftover in result.left):

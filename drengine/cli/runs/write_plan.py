@@ -28,7 +28,7 @@ from drengine.common.cautions import Audience, Cause, Caution
 from drengine.common.errors import InputError
 from drengine.common.files import replace_file
 from drengine.common.shell import command
-from drengine.common.text import format_names, one_line, shorten, spell_ms
+from drengine.common.text import format_duration, format_names, one_line, shorten
 from drengine.common.times import utc_seconds
 from drengine.estate.recovery.follow_up import ACCEPT_MISSING, with_item_id
 from drengine.estate.recovery.practice_steps import CREATE_SOURCE
@@ -39,7 +39,6 @@ from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.host.runbooks.library import find_document, shipped_runbook_names
 from drengine.host.sign_in import USUAL_AUTH, SignIn
-from drengine.runbook.durations import format_duration
 from drengine.runbook.inputs import with_own_names
 from drengine.runbook.planning.production_changes import PRODUCTION, production_warning
 from drengine.runbook.planning.summary import describe_early_start, list_remarks
@@ -229,7 +228,9 @@ def show_plan(planned: Planned, out: Path, auth: AuthKind, now_ms: int) -> None:
     backup = restored_backup(as_discovered(plan.root.discovery))
     if isinstance(backup, Mapping):
         say(f"Backup    {backup.get('folder')}")
-    expected = spell_ms(summary["expected_ms"]) if moves else _format_duration_estimate(summary)
+    expected = (
+        format_duration(summary["expected_ms"]) if moves else _format_duration_estimate(summary)
+    )
     say(f"Expected  {expected}")
     for line in auto_heal.heal_lines(estimate_key_back(planned, now_ms)):
         say(line)
@@ -316,7 +317,7 @@ def _time_cautions(planned: Planned, now_ms: int) -> Iterator[Caution]:
     if late_ms := rto_overrun_ms(planned.plan, now_ms):
         rto_ms = planned.plan.summary["objectives"]["rto_ms"]
         assert rto_ms is not None  # noqa: S101 - without an RTO, none has passed
-        rto, late = spell_ms(rto_ms), spell_ms(late_ms)
+        rto, late = format_duration(rto_ms), format_duration(late_ms)
         text = f"The objective of {rto} was missed {late} ago: is the input incident_at correct?"
         yield Caution(None, text)
 
@@ -468,13 +469,13 @@ def _format_duration_estimate(summary: PlanSummary) -> str:
     rto_ms = summary["objectives"]["rto_ms"]
     legs = summary["critical_path"]
     longest = max(legs, key=lambda leg: leg["expected_ms"] * leg["times"], default=None)
-    parts = [spell_ms(summary["expected_ms"]), f"over {len(legs)} steps in a row"]
+    parts = [format_duration(summary["expected_ms"]), f"over {len(legs)} steps in a row"]
     if longest:
-        duration = spell_ms(longest["expected_ms"])
+        duration = format_duration(longest["expected_ms"])
         source = f" ({longest['source']})" if longest["source"] else ""
         parts.append(f"the longest is {longest['step']}, {duration}{source}")
     if rto_ms is not None:
-        parts.append(f"objective {spell_ms(rto_ms)}")
+        parts.append(f"objective {format_duration(rto_ms)}")
     return ", ".join(parts)
 
 
@@ -511,9 +512,11 @@ def format_fan_out(fan_out: _FanOutOfStep) -> str:
         items = f"whatever {fan_out['found_by']['step']} finds"
     duration = ""
     if fan_out.get("expected_ms"):
-        duration = f": {spell_ms(fan_out['expected_ms'])} in all"
+        duration = f": {format_duration(fan_out['expected_ms'])} in all"
         if faster := fan_out.get("faster"):
-            duration += f" ({spell_ms(faster['expected_ms'])} with {faster['parallel']} at once)"
+            duration += (
+                f" ({format_duration(faster['expected_ms'])} with {faster['parallel']} at once)"
+            )
     first = format_names(fan_out.get("first", ()))
     order = f"; the others begin once {first} is done or refused" if first else ""
     most_failures = fan_out["stop_after_failures"]

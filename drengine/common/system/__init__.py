@@ -114,14 +114,6 @@ def create_file(path: Path, *, private: bool = True) -> int:
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | O_BINARY, 0o600)
 
 
-def read_at(descriptor: int, size: int, offset: int) -> bytes:
-    """Read a part of a file. On Windows this moves its position, so threads can't share it."""
-    if IS_WINDOWS:
-        os.lseek(descriptor, offset, os.SEEK_SET)
-        return os.read(descriptor, size)
-    return os.pread(descriptor, size, offset)
-
-
 def try_lock(descriptor: int, *, shared: bool = False) -> bool:
     """Lock a file until it is closed; return false at once if another process has locked it.
 

@@ -23,6 +23,7 @@ from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError, Waiting
 from drengine.common.ids import root_of
 from drengine.common.shell import command
+from drengine.common.text import format_duration
 from drengine.common.traits import Trait
 from drengine.engine.core.commands import (
     Append,
@@ -536,7 +537,8 @@ def _decide_running(run: _RunSnapshot, step: Step, step_state: StepState) -> _St
         return _fail(
             step,
             code="DR-S002",
-            message=f"after {limit_ms // 1000} s the operation was not seen to end{last_check}",
+            message=f"after {format_duration(limit_ms)} the operation was not seen to end"
+            f"{last_check}",
             hint=command(
                 "drengine resume {}   # later: it follows the operation, nothing is sent again",
                 root_of(run.state.run),

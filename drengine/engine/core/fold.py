@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import JournalDamaged
-from drengine.common.fast_replace import copy_with, overwrite_fields
 from drengine.common.ids import RunId
 from drengine.engine.core.lifecycle import (
     FOREIGN_JOURNAL_HINT,
@@ -66,7 +65,6 @@ Changes = dict[str, Any]
 Body = Mapping[str, Any]
 RunChange = Callable[[RunState, Body, Record], Changes]
 StepChange = Callable[[StepState, Body, Record], Changes]
-T = TypeVar("T")
 
 _MAX_DEVIATIONS: Final = 10
 MAX_DEVIATION_LENGTH: Final = 200
@@ -84,13 +82,6 @@ _OUTAGE_ENDED: Final[Changes] = {"outage_since_ms": None}
 """The service responds again, and the step waits for something else: that time is no outage."""
 
 
-class ApplyChanges(Protocol):
-    """Applies changes to a frozen value: to a copy, or in place if no one else holds the value."""
-
-    def __call__(self, value: T, changes: Mapping[str, Any], /) -> T:
-        """Return the changed value."""
-
-
 def fold(records: Iterable[Record]) -> RunState:
     """Return the state after `records`, which start with record 0.
 
@@ -100,23 +91,20 @@ def fold(records: Iterable[Record]) -> RunState:
     """
     state: RunState | None = None
     for record in records:
-        # Only this loop sees the intermediate states, so they are changed in place.
-        state = fold_one(state, record, overwrite_fields)
+        state = fold_one(state, record)
     if state is None:
         raise JournalDamaged("the journal has no record 0", hint=FOREIGN_JOURNAL_HINT)
     return state
 
 
-def fold_one(
-    state: RunState | None, record: Record, apply_changes: ApplyChanges = copy_with
-) -> RunState:
+def fold_one(state: RunState | None, record: Record) -> RunState:
     """Return the state after one more record; `state` is None before record 0.
 
     Raises:
         JournalDamaged: as for `fold`.
     """
     try:
-        return initial_state(record) if state is None else apply(state, record, apply_changes)
+        return initial_state(record) if state is None else apply(state, record)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         # The hashes are valid, so the record was written like this: anyone can recompute hashes.
         raise JournalDamaged(
@@ -152,7 +140,7 @@ def initial_state(record: Record) -> RunState:
     )
 
 
-def apply(state: RunState, record: Record, apply_changes: ApplyChanges = copy_with) -> RunState:
+def apply(state: RunState, record: Record) -> RunState:
     """Return the state after one more record.
 
     A step record changes only the step that it names, or the steps of one group. The id of a
@@ -170,7 +158,7 @@ def apply(state: RunState, record: Record, apply_changes: ApplyChanges = copy_wi
         steps = dict(state.steps)
         for step_id in step_ids:
             step = _require_step(state, step_id, record)
-            steps[step_id] = _apply_to_step(step, record, apply_changes)
+            steps[step_id] = _apply_to_step(step, record)
         changes["steps"] = steps
         status = next_run_status(STEP_RECORD, state)
         if status is not state.status:
@@ -180,7 +168,7 @@ def apply(state: RunState, record: Record, apply_changes: ApplyChanges = copy_wi
         changes["steps"] = {**state.steps, step.id: apply_undo_record(step, record)}
     elif on_record := RUN_CHANGES.get(record.type):
         changes.update(on_record(state, body, record))
-    return apply_changes(state, changes)
+    return replace(state, **changes)
 
 
 def preview(state: RunState, draft: Draft) -> RunState:
@@ -208,7 +196,7 @@ def _require_step(state: RunState, step_id: str, record: Record) -> StepState:
     return state.steps[step_id]
 
 
-def _apply_to_step(step: StepState, record: Record, apply_changes: ApplyChanges) -> StepState:
+def _apply_to_step(step: StepState, record: Record) -> StepState:
     """Return a step after one record that moves it through its lifecycle.
 
     Raises:
@@ -228,7 +216,7 @@ def _apply_to_step(step: StepState, record: Record, apply_changes: ApplyChanges)
         changes["effect"] = effect
     if on_record := _STEP_CHANGES.get(record.type):
         changes.update(on_record(step, body, record))
-    return apply_changes(step, changes)
+    return replace(step, **changes)
 
 
 # Records about the run
@@ -279,13 +267,13 @@ def _step_after_opening(step: StepState, at_ms: int, is_new_start: bool) -> Step
     if step.status in (StepStatus.FAILED, StepStatus.REFUSED) or step.undo is UndoStatus.REFUSED:
         if not is_new_start:
             return step
-        return copy_with(step, {**changes, "reopened": True, **_NO_FAILURE})
+        return replace(step, **changes, **_NO_FAILURE, reopened=True)
     status = step_status_after_opening(step.status)
     if status is step.status and not (step.not_before_ms or changes or step.looks):
         return step  # nothing changes
     if step.status is StepStatus.IN_DOUBT:
         changes["looks"] = 0
-    return copy_with(step, {**changes, "status": status, "not_before_ms": 0})
+    return replace(step, **changes, status=status, not_before_ms=0)
 
 
 def _on_run_status(state: RunState, body: Body, record: Record) -> Changes:
@@ -314,7 +302,7 @@ def _on_run_rollback(state: RunState, body: Body, record: Record) -> Changes:
     steps = dict(state.steps)
     for step_id, step in state.steps.items():
         if step.status in (StepStatus.FAILED, StepStatus.REFUSED):
-            steps[step_id] = copy_with(step, {"reopened": True})
+            steps[step_id] = replace(step, reopened=True)
     changes = _on_run_status(state, body, record)
     return {**changes, "steps": steps, "rolling_back": True, "paused": False}
 

@@ -656,7 +656,7 @@ def _why_outputs_refused(incoming: _StepSignal, required: OutputTypes) -> str:
     given = incoming.given_texts
     settable = incoming.settable_outputs
     missing = [name for name in required if name not in given]
-    # `resolve` has always taken other names. `mark-done` applies to steps that haven't begun, where
+    # `resolve` also takes other names. `mark-done` applies to steps that haven't begun, where
     # other names could make the engine believe that it has done something.
     is_strict = incoming.signal.kind == "mark"
     for name, text in given.items():

@@ -1,8 +1,8 @@
 """Define the manifest of an exported run, and read an export without trusting any of it.
 
 Nothing is unpacked to disk. The reader knows only what the exporter writes: regular files with
-names from a fixed list, each once and of limited size. An archive with links, compression or
-extended headers is refused, because there is no code for them.
+names from a fixed list, each once and of limited size. An archive with links or compression is
+refused.
 """
 
 from __future__ import annotations
@@ -11,17 +11,20 @@ import io
 import os
 import re
 import stat
+import tarfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NoReturn, Protocol
+from typing import Annotated, BinaryIO, Final, NoReturn, Protocol, cast
+
+import msgspec
 
 from drengine.common.canonical_json import Json, canonical, parse_canonical, sha256_hex
 from drengine.common.errors import InputFileError, LimitExceeded
 from drengine.common.files import UNFINISHED, is_litter
 from drengine.common.ids import RunId, run_file_name
-from drengine.common.system import O_BINARY, O_NOFOLLOW, read_at
+from drengine.common.system import O_BINARY, O_NOFOLLOW
 from drengine.common.times import utc_ms, utc_text
 from drengine.engine.journal import codec
 from drengine.engine.journal.chain import DOCUMENT_NAME
@@ -38,15 +41,13 @@ _MAX_SIZE_BY_NAME: Final[Mapping[re.Pattern[str], int]] = {
     re.compile(rf"documents/{_STEM}/[A-Za-z0-9][A-Za-z0-9._-]{{0,79}}\.json"): 64 << 20,
     re.compile(r"objects/[0-9a-f]{64}"): 256 << 20,
 }
-_BLOCK: Final = 512
-_MAX_NAME: Final = 512
-_MAGICS: Final = (b"ustar\x0000", b"ustar  \x00")
+_MAX_EXTENDED_HEADER_BYTES: Final = 4096
 
 MANIFEST_FILE: Final = "manifest.json"
 MANIFEST_SCHEMA: Final = "drengine/journal-export/v1"
 MAX_MANIFEST_BYTES: Final = 32 << 20
 
-_SHA256: Final = re.compile(r"[0-9a-f]{64}")
+_Sha256 = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
 _DIGEST: Final = re.compile(rb"(?<![0-9a-f])[0-9a-f]{64}(?![0-9a-f])")
 
 
@@ -77,7 +78,7 @@ class DocumentEntry:
 
     run: RunId
     name: str
-    sha256: str
+    sha256: _Sha256
 
     @property
     def file(self) -> str:
@@ -138,6 +139,31 @@ class Manifest:
         return canonical(doc) + b"\n"
 
 
+class _WrittenJournal(msgspec.Struct):
+    run: str
+    title: str
+    run_class: str = msgspec.field(name="class")
+    created_at_ms: int
+    seq: Annotated[int, msgspec.Meta(ge=0)]
+    sha256: _Sha256
+
+    def to_entry(self) -> JournalEntry:
+        """Return the entry; raise `ValueError` if the run's id or the time is invalid."""
+        return JournalEntry(
+            codec.check_run_id(self.run),
+            self.title,
+            self.run_class,
+            utc_ms(utc_text(self.created_at_ms)),
+            Head(self.seq, self.sha256),
+        )
+
+
+class _WrittenManifest(msgspec.Struct):
+    journals: tuple[_WrittenJournal, ...]
+    documents: tuple[DocumentEntry, ...]
+    objects: tuple[_Sha256, ...]
+
+
 def parse_manifest(content: bytes) -> Manifest:
     """Parse the content of a manifest's file.
 
@@ -146,18 +172,16 @@ def parse_manifest(content: bytes) -> Manifest:
     """
     if not content.endswith(b"\n"):
         raise ValueError("the manifest does not end with a newline")
-    doc = parse_canonical(content[:-1])
     try:
-        journals = tuple(_parse_journal_entry(journal) for journal in doc["journals"])
-        documents = tuple(_parse_document_entry(document) for document in doc["documents"])
-        objects = tuple(_require_sha256(sha256) for sha256 in doc["objects"])
-        manifest = Manifest(journals, documents, objects)
-        _check_runs(manifest)
-        # Writing it again checks every other key and file name.
-        if manifest.to_bytes() != content:
-            raise ValueError("the manifest has other keys or file names than it should")
-    except (KeyError, TypeError) as error:
-        raise ValueError(f"it is not a manifest: {error!r}") from error
+        written = msgspec.convert(parse_canonical(content[:-1]), _WrittenManifest)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"it is not a manifest: {error}") from error
+    journals = tuple(journal.to_entry() for journal in written.journals)
+    manifest = Manifest(journals, written.documents, written.objects)
+    _check_runs(manifest)
+    # Writing it again checks every other key and file name.
+    if manifest.to_bytes() != content:
+        raise ValueError("the manifest has other keys or file names than it should")
     return manifest
 
 
@@ -189,50 +213,14 @@ def _check_runs(manifest: Manifest) -> None:
         raise ValueError("the manifest does not begin with a run")
     if any(not run.startswith(f"{runs[0]}/") for run in runs[1:]):
         raise ValueError("the manifest names a journal of another run")
-    if any(document.run not in runs for document in manifest.documents):
-        raise ValueError("the manifest names a document of another run")
+    for document in manifest.documents:
+        if not DOCUMENT_NAME.fullmatch(document.name):
+            raise ValueError(f"the manifest names a document {document.name[:40]!r}")
+        if document.run not in runs:
+            raise ValueError("the manifest names a document of another run")
     files = manifest.files()
     if len(set(files)) != len(files):
         raise ValueError("the manifest names a file twice")
-
-
-def _parse_journal_entry(doc: Mapping[str, Any]) -> JournalEntry:
-    """Parse a journal's entry in a manifest; raise `ValueError` if a value is invalid."""
-    head = Head(_require_count(doc["seq"]), _require_sha256(doc["sha256"]))
-    return JournalEntry(
-        codec.check_run_id(_require_text(doc["run"])),
-        _require_text(doc["title"]),
-        _require_text(doc["class"]),
-        utc_ms(utc_text(doc["created_at_ms"])),
-        head,
-    )
-
-
-def _parse_document_entry(doc: Mapping[str, Any]) -> DocumentEntry:
-    name = _require_text(doc["name"])
-    if not DOCUMENT_NAME.fullmatch(name):
-        raise ValueError(f"the manifest names a document {name[:40]!r}")
-    return DocumentEntry(
-        codec.check_run_id(_require_text(doc["run"])), name, _require_sha256(doc["sha256"])
-    )
-
-
-def _require_text(value: object) -> str:
-    if not isinstance(value, str):
-        raise ValueError("the manifest has another value where a text should be")
-    return value
-
-
-def _require_count(value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise ValueError("the manifest has another value where a count should be")
-    return value
-
-
-def _require_sha256(value: object) -> str:
-    if not isinstance(value, str) or not _SHA256.fullmatch(value):
-        raise ValueError("the manifest has another value where a SHA-256 should be")
-    return value
 
 
 class ArchiveFiles(Protocol):
@@ -299,7 +287,7 @@ class _FileIndex:
         if name in self.sizes:
             self.refuse(f"it holds {name!r} twice")
         self.total += size
-        if size > max_size or self.total > MAX_TOTAL or len(self.sizes) >= MAX_FILES:
+        if not 0 <= size <= max_size or self.total > MAX_TOTAL or len(self.sizes) >= MAX_FILES:
             raise LimitExceeded(
                 f"reading {self.path}: {name} ({size} bytes) goes beyond what is read: {max_size} "
                 f"bytes for such a file, {MAX_TOTAL} in all, {MAX_FILES} files; nothing was "
@@ -356,15 +344,35 @@ class FolderFiles:
             self._index.refuse(f"{file.name!r} is neither a file nor a folder")
 
 
+class _BoundedTarInfo(tarfile.TarInfo):
+    """A tar header with a limit on long names and extended headers, which are read into memory."""
+
+    # The source of `tarfile` offers this method to subclasses.
+    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:
+        if self.size < 0 or (not self.isreg() and self.size > _MAX_EXTENDED_HEADER_BYTES):
+            raise tarfile.ReadError("a header is too long")
+        return super()._proc_member(tar)  # type: ignore[misc, no-any-return]
+
+
 class TarFiles:
-    """An export that is a tar file."""
+    """An export that is a tar file.
+
+    `tarfile` takes a damaged header for the end. The manifest then shows that files are missing.
+    """
 
     def __init__(self, path: Path, stream: BinaryIO) -> None:
-        self._descriptor = stream.fileno()
         self._index = _FileIndex(path, {})
-        self._offsets: dict[str, int] = {}
-        self._length = os.fstat(self._descriptor).st_size
-        self._read_headers()
+        self._members: dict[str, tarfile.TarInfo] = {}
+        try:
+            self._tar = tarfile.TarFile(fileobj=stream, tarinfo=_BoundedTarInfo)
+            for member in self._tar:
+                if not member.isreg() or member.issparse():
+                    self._index.refuse(f"{member.name[:120]!r} is not a plain file")
+                self._index.add(member.name, member.size)
+                self._members[member.name] = member
+        # Damaged extended headers raise more than `TarError`.
+        except (tarfile.TarError, ValueError, IndexError, RecursionError) as error:
+            self._index.refuse(f"it is not a complete, uncompressed tar file ({error})")
 
     @property
     def sizes(self) -> Mapping[str, int]:
@@ -373,110 +381,7 @@ class TarFiles:
 
     def open(self, name: str) -> io.BufferedReader:
         """Open a file of the export."""
-        part = _FileSlice(self._descriptor, self._offsets[name], self._index.sizes[name])
-        return io.BufferedReader(part, 1 << 16)
-
-    def _read_headers(self) -> None:
-        """Index each file's name, size and offset; raise `InputFileError` for an invalid tar."""
-        offset = 0
-        long_name = ""
-        while True:
-            block = read_at(self._descriptor, _BLOCK, offset)
-            if block == bytes(_BLOCK):
-                break
-            name, size, kind = self._parse_header(block, offset)
-            start = offset + _BLOCK
-            offset = start + -(-size // _BLOCK) * _BLOCK  # the content is padded to whole blocks
-            if offset > self._length:
-                self._index.refuse(f"it ends inside {name[:120]!r}")
-            if kind == b"L":  # a GNU extension: the content is the name of the next file
-                long_name = self._read_long_name(start, size, long_name)
-                continue
-            self._index.add(long_name or name, size)
-            self._offsets[long_name or name] = start
-            long_name = ""
-        self._check_end(offset, long_name)
-
-    def _parse_header(self, block: bytes, offset: int) -> tuple[str, int, bytes]:
-        """Return the name, size and type flag in a tar header.
-
-        Raises:
-            InputFileError: the header is invalid, or is neither a plain file's nor a GNU long
-                name's.
-        """
-        if len(block) != _BLOCK:
-            self._index.refuse(f"it ends at byte {offset} without the end mark of a tar file")
-        # The checksum is the sum of the header's bytes, with spaces in place of the checksum.
-        blanked = block[:148] + b" " * 8 + block[156:]
-        if block[257:265] not in _MAGICS or self._parse_octal(block[148:156]) != sum(blanked):
-            self._index.refuse(f"at byte {offset} there is no header of a tar file")
-        kind = block[156:157]
-        name = self._parse_text(block[:100])
-        link_target = block[157:257]
-        name_prefix = block[345:500]
-        if kind not in {b"0", b"L"} or any(link_target) or any(name_prefix):
-            self._index.refuse(f"{name[:120]!r} is not a plain file")
-        return name, self._parse_octal(block[124:136]), kind
-
-    def _read_long_name(self, start: int, size: int, pending_name: str) -> str:
-        """Return the file name in a GNU long name entry.
-
-        Raises:
-            InputFileError: the name is empty or too long, or the previous entry was also a long
-                name, `pending_name`.
-        """
-        if pending_name or not 1 < size <= _MAX_NAME:
-            self._index.refuse("it holds a name that is too long")
-        return self._parse_text(read_at(self._descriptor, size, start))
-
-    def _check_end(self, offset: int, long_name: str) -> None:
-        """Raise `InputFileError` unless only short zero padding follows the end mark.
-
-        `offset` is the position of that mark. A `long_name` that no file has followed is refused
-        too.
-        """
-        trailing_size = self._length - offset
-        if (
-            long_name
-            or trailing_size > 2 * 10_240
-            or any(read_at(self._descriptor, trailing_size, offset))
-        ):
-            self._index.refuse("there is data after its end mark")
-
-    def _parse_text(self, field: bytes) -> str:
-        """Return the text of a NUL-padded ASCII field; raise `InputFileError` if it is not one."""
-        text, _, padding = field.partition(b"\0")
-        if any(padding) or not text.isascii():
-            self._index.refuse(f"it holds a name {field[:60]!r}")
-        return text.decode("ascii")
-
-    def _parse_octal(self, field: bytes) -> int:
-        """Return the number in an octal field; raise `InputFileError` if it is not one."""
-        digits = field.rstrip(b" \0")
-        if not re.fullmatch(rb"[0-7]{1,12}", digits):
-            self._index.refuse(f"it holds a number {field!r}")
-        return int(digits, 8)
-
-
-class _FileSlice(io.RawIOBase):
-    """A part of a file, read without moving the file's own position."""
-
-    def __init__(self, descriptor: int, start: int, size: int) -> None:
-        super().__init__()
-        self._descriptor = descriptor
-        self._position = start
-        self._end = start + size
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
-        content = read_at(
-            self._descriptor, min(len(buffer), self._end - self._position), self._position
-        )
-        buffer[: len(content)] = content
-        self._position += len(content)
-        return len(content)
+        return cast("io.BufferedReader", self._tar.extractfile(self._members[name]))
 
 
 def lines_in(content: bytes) -> list[bytes]:

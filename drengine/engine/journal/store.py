@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -19,6 +20,7 @@ from typing import Final, Self
 from drengine.common import failpoints
 from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.ids import RunId, root_of
+from drengine.common.unexpected import tolerate_unreadable
 from drengine.engine.journal import codec, errors, tables
 from drengine.engine.journal.cache import cached_records
 from drengine.engine.journal.chain import (
@@ -38,6 +40,8 @@ from drengine.engine.journal.outbox import Outbox
 from drengine.engine.journal.tables import Connection, Transactions
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.records import Draft, Head, Lease, Record, Signal
+from drengine.runbook.loading.from_plan import runbook_of_part
+from drengine.runbook.types.plan import Plan
 
 _BATCH: Final = 32
 """Lines that are read at once. A large run has hundreds in a row of 90 KB, with its requests."""
@@ -194,8 +198,8 @@ class JournalStore(ABC):
         return record_after(cached_records(lines, run, start), run, start, end)
 
     def first_record(self, run: RunId) -> FirstRecord:
-        """Return the body of a run's record 0; see `record`."""
-        return as_first_record(self.record(run, 0))
+        """Return the body of a run's record 0; see `record` and `complete_first_record`."""
+        return complete_first_record(self, self.record(run, 0))
 
     def lines(self, run: RunId, after: int = -1) -> Iterator[bytes]:
         """Yield the stored lines after seq `after`, byte for byte, newline included, unchecked.
@@ -485,3 +489,17 @@ class JournalStore(ABC):
                 if codec.ends_chain(tables.line_at(db, run_or_root, last_seq)):
                     return False
         return True
+
+
+def complete_first_record(store: JournalStore, record: Record) -> FirstRecord:
+    """Return the body of a record 0. If it lists no actions, it gets those of its plan."""
+    first_record = as_first_record(record)
+    if "actions" in record.body:
+        return first_record
+    # A journal stays readable without its plan, or with one that lacks this run.
+    with tolerate_unreadable(), suppress(KeyError, TypeError, ValueError):
+        plan = Plan.from_json(store.get_document(root_of(record.run), "plan"))
+        runbook = runbook_of_part(plan.part(first_record["path"]))
+        steps = (step for step in runbook.steps if step.id in first_record["steps"])
+        first_record["actions"] = {step.id: step.action for step in steps if step.action}
+    return first_record

@@ -11,6 +11,7 @@ from typing import NotRequired, TypedDict, cast
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.ids import RunId
+from drengine.engine.state.earlier_actions import actions_by_names
 from drengine.engine.state.records import Record
 from drengine.runbook.types.plan import RecordedCloud
 from drengine.runbook.types.plan_summary import PlannedObjectives
@@ -31,8 +32,7 @@ class FirstRecord(_WithRunClass):
         objectives: those of the runbook. In a root run, the kit's objectives replace them, and the
             input `rpo_ms` replaces the RPO.
         steps: the ids of all steps, in the order of the runbook.
-        actions: step id -> action, for the steps that have one. Absent in journals of earlier
-            releases, which have the actions only in the plan.
+        actions: step id -> action, for the steps that have one.
         needs: step id -> the steps that it needs, for a verifier that can't read YAML. Absent if
             the runbook has no gate, and in journals of earlier releases, whose approvals expire
             only for the steps that need their gate directly.
@@ -64,7 +64,7 @@ class FirstRecord(_WithRunClass):
     inputs_digest: str
     objectives: PlannedObjectives
     steps: list[str]
-    actions: NotRequired[dict[str, str]]
+    actions: dict[str, str]
     needs: NotRequired[dict[str, list[str]]]
     path: list[str]
     item: JsonObject | None
@@ -123,5 +123,11 @@ class RecordedOperator(TypedDict):
 
 
 def as_first_record(record: Record) -> FirstRecord:
-    """Return the body of a journal's record 0 with its type. Nothing is checked or copied."""
-    return cast("FirstRecord", record.body)
+    """Return the body of a journal's record 0 with its type, and always with `actions`.
+
+    Nothing is checked. What is signed must be computed from `record.body`, which is as stored.
+    """
+    body = record.body
+    if "actions" not in body:
+        body = {**body, "actions": actions_by_names(body)}
+    return cast("FirstRecord", body)

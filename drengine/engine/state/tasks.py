@@ -1,10 +1,8 @@
 """Define the record of a manual task, and the step outputs that store it.
 
 A step stores its records under `MANUAL_TASKS`. It also stores each task as a sentence under
-`WORK_LEFT`, which scripts, expressions, templates and earlier releases read.
-
-The sentence is `OWNER: TEXT`, followed by `LEAD_IN: COMMAND` if there is a command. For earlier
-releases, `task_kinds` repeats the kinds under the first 12 digits of the sentence's SHA-256.
+`WORK_LEFT`, which scripts, expressions and templates read. The sentence is `OWNER: TEXT`, followed
+by `LEAD_IN: COMMAND` if there is a command.
 
 A sentence without a record is converted when it is read, and is its own `id`. That applies to
 earlier releases, to actions that output only `work_left`, and to tasks beyond 300 kB of records in
@@ -32,7 +30,7 @@ CLOSURES: Final = "closures"
 
 
 TASK_KINDS: Final = "task_kinds"
-"""The output from which earlier releases read kinds: `task_key` -> kinds, separated by spaces."""
+"""The output with the kinds of tasks that have no record: `task_key` -> kinds, with spaces."""
 
 LISTENER: Final = "listener"
 """The kind of a task that closes when a run finds its failover group working."""
@@ -213,17 +211,16 @@ def assumed_hsm(inputs: Mapping[str, Any], actions: Iterable[str | None]) -> str
 def store_tasks(tasks: Iterable[ManualTask], hsm: str) -> dict[str, Any]:
     """Return the step outputs that list manual tasks, all of which assume the production `hsm`."""
     records = [replace(task, hsm=hsm) for task in tasks]
-    outputs: dict[str, Any] = {
-        WORK_LEFT: [task.sentence for task in records],
-        MANUAL_TASKS: list(_within_budget(task.to_json() for task in records)),
-    }
-    if kinds := {task_key(task.sentence): " ".join(task.kinds) for task in records if task.kinds}:
+    stored = list(_within_budget(task.to_json() for task in records))
+    outputs: dict[str, Any] = {WORK_LEFT: [task.sentence for task in records], MANUAL_TASKS: stored}
+    unstored = records[len(stored) :]
+    if kinds := {task_key(task.sentence): " ".join(task.kinds) for task in unstored if task.kinds}:
         outputs[TASK_KINDS] = kinds
     return outputs
 
 
 def _within_budget(records: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-    """Yield the records that fit. Any further tasks are stored as earlier releases stored them."""
+    """Yield the records that fit. Any further tasks are stored only as sentences."""
     size = 0
     for record in records:
         size += len(canonical(record))

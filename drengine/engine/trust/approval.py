@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import Json, JsonObject, canonical, digest
 from drengine.common.times import utc_ms, utc_text
-from drengine.engine.state.first_record import FirstRecord
+from drengine.engine.state.first_record import FirstRecord, as_first_record
+from drengine.engine.state.records import Record
 from drengine.engine.trust.approvers import Approver
 from drengine.engine.trust.dsse import IN_TOTO, STATEMENT, Envelope, parse_json, read_envelope
 
@@ -125,25 +126,23 @@ def asked_to_deliver(
     )
 
 
-def asked_to_note(
-    run: str, first_record: FirstRecord, first_sha256: str, text: str, note: JsonObject
-) -> Asked:
+def asked_to_note(record_0: Record, text: str, note: JsonObject) -> Asked:
     """Return what a person signs to add a note. A note has no request, so record 0 stands in.
 
     Parameters:
-        first_record, first_sha256: the body and hash of the run's record 0.
         note: has the keys `sha256`, `size` and `file` if a file is attached.
     """
     file = {name: note[name] for name in ("sha256", "size", "file") if name in note}
+    first_record = as_first_record(record_0)
     return Asked(
-        run=run,
+        run=str(record_0.run),
         plan=str(first_record["plan"]),
         run_class=str(first_record["class"]),
         lab=first_record["cloud"].get("lab") is True,
         step="",
         seq=0,
-        digest=digest(first_record),
-        sha256=first_sha256,
+        digest=digest(record_0.body),
+        sha256=record_0.sha256,
         facts={"text": text, **file},
     )
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import DrError
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.common.times import SKEW_MS, describe_clock_ahead, utc_text
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.trust import passkeys
@@ -241,8 +241,8 @@ def _why_not_in_time(approval: ApprovalStatement, key: TrustedPublicKey, terms: 
     if approval.expires_ms < terms.at_ms:
         return (
             f"it expired at {utc_text(approval.expires_ms)}, and was signed"
-            f" {spell_ms(terms.at_ms - approval.issued_ms)} ago by this machine's clock. If it is"
-            f" newer than that, correct this clock or that of {approval.by}, and sign again"
+            f" {format_duration(terms.at_ms - approval.issued_ms)} ago by this machine's clock. If"
+            f" it is newer than that, correct this clock or that of {approval.by}, and sign again"
         )
     return key.why_invalid(approval.issued_ms) or key.why_invalid(terms.at_ms)
 

@@ -6,11 +6,10 @@ Reading is strict, because an attacker could use an envelope that two readers re
 
 from __future__ import annotations
 
-import base64
-import binascii
 from dataclasses import dataclass
 from typing import Any, Final
 
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.canonical_json import Json, parse_strict
 
 IN_TOTO: Final = "application/vnd.in-toto+json"
@@ -44,9 +43,9 @@ class Envelope:
         """Return the envelope in DSSE's JSON format."""
         return {
             "payloadType": self.payload_type,
-            "payload": base64.b64encode(self.payload).decode(),
+            "payload": encode_base64(self.payload),
             "signatures": [
-                {"keyid": signature.keyid, "sig": base64.b64encode(signature.sig).decode()}
+                {"keyid": signature.keyid, "sig": encode_base64(signature.sig)}
                 for signature in self.signatures
             ],
         }
@@ -72,7 +71,7 @@ def read_envelope(doc: object, payload_type: str = IN_TOTO) -> Envelope:
     if not isinstance(signature_docs, list) or not 0 < len(signature_docs) <= MAX_SIGNATURES:
         raise ValueError(f"has no list of 1 to {MAX_SIGNATURES} signatures")
     signatures = tuple(_read_signature(signature) for signature in signature_docs)
-    return Envelope(payload_type, _decode_base64(doc["payload"], "payload"), signatures)
+    return Envelope(payload_type, _decode_canonical(doc["payload"], "payload"), signatures)
 
 
 def _read_signature(doc: object) -> Signature:
@@ -80,18 +79,18 @@ def _read_signature(doc: object) -> Signature:
         raise ValueError("a signature has exactly keyid and sig")
     if not isinstance(doc["keyid"], str):
         raise ValueError("a keyid is not a string")
-    return Signature(doc["keyid"], _decode_base64(doc["sig"], "signature"))
+    return Signature(doc["keyid"], _decode_canonical(doc["sig"], "signature"))
 
 
-def _decode_base64(text: object, what: str) -> bytes:
+def _decode_canonical(text: object, what: str) -> bytes:
     """Decode base64; raise `ValueError`, naming `what`, unless the text is in canonical form."""
     if not isinstance(text, str):
         raise ValueError(f"its {what} is not a string")
     try:
-        data = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+        data = decode_base64(text)
+    except ValueError:
         raise ValueError(f"its {what} is not base64") from None
-    if base64.b64encode(data).decode() != text:
+    if encode_base64(data) != text:
         raise ValueError(f"its {what} is not in canonical base64")
     return data
 

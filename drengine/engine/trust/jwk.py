@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping
 from typing import Any, Final
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
+
+from drengine.common.base64_text import decode_base64url
 
 _SHA256: Final = hashes.SHA256()
 _RSA_PADDINGS: Final = {
@@ -65,5 +66,4 @@ def _rsa_key(public: Mapping[str, Any]) -> rsa.RSAPublicKey:
 
 
 def _decode_integer(member: object) -> int:
-    text = str(member)
-    return int.from_bytes(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)), "big")
+    return int.from_bytes(decode_base64url(str(member)), "big")

@@ -6,7 +6,6 @@ asked for it (WebAuthn). Nothing here needs that page, a server or a network.
 
 from __future__ import annotations
 
-import base64
 import binascii
 import hashlib
 import re
@@ -24,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_public_key,
 )
 
+from drengine.common.base64_text import decode_base64, encode_base64, encode_base64url
 from drengine.common.canonical_json import canonical, parse_canonical, parse_strict
 
 KIND: Final = "passkey"
@@ -105,7 +105,7 @@ def new_passkey(credential: bytes, der: bytes, authenticator: bytes = b"") -> Pa
     synced = _sync_state(authenticator) if len(authenticator) >= _MIN_AUTHENTICATOR_BYTES else ""
     if synced is None:
         raise ValueError(f"the passkey cannot be used: {_BAD_FLAGS}")
-    return read_passkey(Passkey(_base64url(credential), public, synced).to_text())
+    return read_passkey(Passkey(encode_base64url(credential), public, synced).to_text())
 
 
 def _sync_state(authenticator: bytes) -> str | None:
@@ -124,10 +124,6 @@ def _require_accepted_key(key: object) -> _PublicKey:
     raise ValueError("its key is neither ES256 (P-256) nor EdDSA (Ed25519) nor RS256 (2048 bits)")
 
 
-def _base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode("ascii").rstrip("=")
-
-
 @dataclass(frozen=True, slots=True)
 class Assertion:
     """A WebAuthn assertion: the authenticator data, client data and signature of a passkey."""
@@ -139,7 +135,7 @@ class Assertion:
     def to_bytes(self) -> bytes:
         """Return the assertion as the `sig` of an envelope."""
         parts = (self.authenticator, self.client, self.signature)
-        texts = (base64.b64encode(part).decode("ascii") for part in parts)
+        texts = (encode_base64(part) for part in parts)
         return canonical(dict(zip(_PARTS, texts, strict=True)))
 
     @staticmethod
@@ -153,7 +149,7 @@ class Assertion:
         if doc.keys() != {*_PARTS} or not all(isinstance(text, str) for text in doc.values()):
             raise ValueError("is not a passkey's signature")
         try:
-            assertion = Assertion(*(base64.b64decode(doc[name], validate=True) for name in _PARTS))
+            assertion = Assertion(*(decode_base64(doc[name]) for name in _PARTS))
         except binascii.Error:
             raise ValueError("is not a passkey's signature: it is not in base64") from None
         if assertion.to_bytes() != data:
@@ -201,7 +197,7 @@ def why_invalid(public: str, signature: bytes, covered: bytes) -> str:
     is_framed = client_data.get("crossOrigin") not in (None, False) or "topOrigin" in client_data
     if client_data.get("type") != "webauthn.get" or is_framed:
         return "the passkey was not used by a page of its own"
-    if client_data.get("challenge") != _base64url(challenge_of(covered)):
+    if client_data.get("challenge") != encode_base64url(challenge_of(covered)):
         return "the passkey signed something else"
     return _why_not_signed(key, assertion, host_of(str(client_data.get("origin"))))
 

@@ -39,4 +39,19 @@ occurrence                       decides whether a loss is still the one whose r
 actions/access/regained_access   warns of a repair that also gives a left-out consumer access
 actions/access/returned_access   finds the access that a restore or an undelete has brought back
 runs/past_checks/returned_access reports such access in the daily check
+
+To add a cause, follow `CauseKind.KEY_OPERATIONS`:
+
+1. In `chain`, add a `CauseKind`, and its link to `_LINK_OF_KIND`.
+2. Return an `AccessCause` from that link's module, with the problem, the remedy and one complete
+   command. If SQL has a reason code for it, add that to `reasons`.
+3. If the decision needs more data, add it to `reading`, and read it in `actions/access`. A failed
+   read makes the link unread, never broken.
+4. If a run may repair it, give the cause an `AccessChange`. Plan a new type of change in
+   `actions/access/plan_repairs`, and apply it in `actions/sql/restore_access`; for a vault, see
+   `actions/vault_repair`. A run may change only what its gate showed. Firewalls, identities and
+   purged keys stay with people.
+5. Add a case to tests/unit/estate/access/test_diagnose.py, a disaster to `lab/accidents`, and a row
+   to runbooks/tde-inaccessible-triage.md. List the disaster in tests/campaigns/estates/accidents,
+   so that `make accidents` plays it.
 """

@@ -151,7 +151,7 @@ def _reported_cause(reading: AccessReading, key: KeyRead, report: SqlReport) -> 
             _operations_cause(reading, uri, ()),
             remedy="permit wrapKey and unwrapKey, along with the operations that it has",
         )
-    return replace(cause, problem=f"{cause.problem} ({report.text})", is_past=report.is_past)
+    return replace(cause, problem=report.qualify(cause.problem), is_past=report.is_past)
 
 
 def _missing_cause(reading: AccessReading, key: KeyRead) -> AccessCause:

@@ -11,8 +11,8 @@ from drengine.estate.consumers.key_problems import NO_OWN_ROLE
 from drengine.estate.consumers.key_users import key_and_version, key_of_role
 from drengine.estate.consumers.kinds import (
     KEY_CONFIRMED,
-    KINDS,
     as_consumer,
+    is_mention,
     kind_of,
     shows_identity,
     uses_shared_identity,
@@ -158,7 +158,7 @@ def decide_role(
         return True, ""
     if key_identities & roles.unsure:
         return None, "the definition of its custom role can't be read"
-    if consumer.type not in KINDS and any(map(roles.operations.get, key_identities)):
+    if is_mention(consumer) and any(map(roles.operations.get, key_identities)):
         return None, "its role allows some uses of the key, but not wrapping and unwrapping"
 
     # A role through a group
@@ -167,7 +167,8 @@ def decide_role(
     with_role_before = roles_before.find_users(consumer) if roles_before else set()
     # A consumer that had a role of its own didn't depend on a group, so it has lost that role.
     had_own_role = bool(key_identities & with_role_before)
-    if possible_groups and not had_own_role:
+    # A resource that only names the key may never have used it, so its past shows no role.
+    if possible_groups and not had_own_role and not is_mention(consumer):
         groups_before = with_role_before - no_groups - identities
         if groups_before and groups_before <= with_role:
             return True, ""  # every group that may have given it the role still has the role

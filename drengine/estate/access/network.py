@@ -109,7 +109,7 @@ def _judge_instance(reading: AccessReading, access: ConsumerAccess, hsm: KeyStor
     if report and not _firewall_of(hsm).is_public:
         firewall = _firewall_cause(reading, hsm)
         if report.is_past:
-            firewall = replace(firewall, problem=f"{firewall.problem} ({report.text})")
+            firewall = replace(firewall, problem=report.qualify(firewall.problem))
         causes = changes or [firewall]
         return LinkResult.broken(*(replace(cause, is_past=report.is_past) for cause in causes))
     if report and report.is_proof:

@@ -54,11 +54,15 @@ class SqlReport:
         """Whether it outranks a configuration that looks right."""
         return not self.is_past and look_up_code(self.code).proves is not None
 
+    def qualify(self, problem: str) -> str:
+        """Return a problem with this report as its source. A past one may be out of date."""
+        if self.is_past:
+            return f"{problem} (unless that has changed since {self.text})"
+        return f"{problem} ({self.text})"
+
     def as_cause(self, kind: CauseKind, problem: str, remedy: str) -> AccessCause:
         """Return a cause of which only this report is known."""
-        return AccessCause(
-            kind, self.code, f"{problem} ({self.text})", remedy, is_past=self.is_past
-        )
+        return AccessCause(kind, self.code, self.qualify(problem), remedy, is_past=self.is_past)
 
 
 def find_report(access: ConsumerAccess, link: Link, uri: str = "") -> SqlReport | None:

@@ -136,7 +136,7 @@ def parse_known(state: Mapping[str, Any]) -> dict[str, KnownConsumer]:
     """
     if "known" in state:
         return {name: as_record(row, KnownConsumer) for name, row in state["known"].items()}
-    # Up to 0.9.0, the probe has only times. A validation may have proved a link that it can't read.
+    # An earlier probe has only times. A validation may have proved a link that it can't read.
     known = {}
     for name, history in state.get("histories", {}).items():
         intact_ms = history.get("intact_ms", 0)

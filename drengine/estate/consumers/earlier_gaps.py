@@ -1,7 +1,7 @@
 """Find the cause of an unchecked scope in a sentence that was stored without it.
 
-Releases up to 0.7.0 stored only sentences. The facts that approvers sign still do, because a new
-member would void approvals. The patterns here must keep matching the released words.
+Releases up to 0.7.0 stored only sentences, and a gate's facts still do. The patterns here must keep
+matching the released words.
 """
 
 from __future__ import annotations

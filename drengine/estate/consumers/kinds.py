@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 from drengine.common import shell
 from drengine.common.azure_ids import part_of_id, unless_zeros
-from drengine.estate.api_versions import DISKS_API, PRINTED_SQL_IDENTITY_API, SQL, STORAGE_API
+from drengine.estate.api_versions import DISKS_API, SQL, STORAGE_API
 from drengine.estate.azure_resources import KEY_USE, Consumer
 from drengine.estate.inventory import ConsumerEntry
 
@@ -49,11 +49,6 @@ class Switch(StrEnum):
     def is_expected(self) -> bool:
         """Whether a recovery plans on the switch working."""
         return self in (Switch.YES, Switch.ASSUMED)
-
-    @property
-    def in_fact(self) -> str:
-        """Its value in a gate's fact. Approvals of earlier releases are bound to `yes` for SQL."""
-        return Switch.YES.value if self.is_expected else self.value
 
 
 class Route(StrEnum):
@@ -299,7 +294,7 @@ KINDS: Final[dict[str, Kind]] = {
             has_databases=True,
             auto_heals=True,
             may_rotate=True,
-            identity_api=PRINTED_SQL_IDENTITY_API,
+            identity_api=SQL.printed,
         ),
         route=Route.ENDPOINT,
     ),
@@ -339,7 +334,7 @@ KINDS: Final[dict[str, Kind]] = {
             auto_heals=True,
             is_revalidated=True,
             may_rotate=True,
-            identity_api=PRINTED_SQL_IDENTITY_API,
+            identity_api=SQL.printed,
         ),
         route=Route.EITHER,
         direct_list=DirectList("Microsoft.Sql/servers", SQL.newest),

@@ -12,7 +12,8 @@ follow_up, left_hsm, missing_resources, open_requests, unpurged_hsm
                                what a run leaves behind
 lost_primary, forced_failover, planned_failover
                                whether a group may fail over
-region_stages, written_off     a lost region, and its return
+lost_regions, region_stages, written_off
+                               a lost region, and its return
 refused_switch                 the instances that have refused the new key
 geo_restores                   what a geo-restore costs, and what it has replaced
 loss_forecast                  how each loss would end today

@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from drengine.common.errors import AzureError
-from drengine.common.times import MINUTE_MS, instant_ms
+from drengine.common.times import MINUTE_MS, instant_ms, whole_minutes
 from drengine.engine.state.run import StepState, StepStatus
 from drengine.estate.azure_error_codes import NO_CONDITION_CODES
 from drengine.estate.consumers.auto_heal import WINDOW_MS
@@ -102,7 +102,7 @@ def _describe_tested_case(steps: PracticeSteps) -> str:
     deleted_ms = instant_ms(loss.outputs.get("deleted_at")) or loss.intent_at_ms or 0
     linked_ms = steps["sql.link_keys"].began_ms or 0
     ended_ms = max(steps[action].entered_ms for action in _SWITCH)
-    began = f"The switch began {(linked_ms - deleted_ms) // MINUTE_MS} min after the deletion"
+    began = f"The switch began {whole_minutes(linked_ms - deleted_ms)} after the deletion"
     late_case = "a switch after the window stays untested (--input after_window=true)"
     if linked_ms - (steps[AWAIT_OUTAGE].ended_ms or 0) >= WINDOW_MS:
         return f"{began}, after the auto-heal window; a switch inside the window stays untested"

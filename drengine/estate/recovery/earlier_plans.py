@@ -1,31 +1,15 @@
-"""What earlier releases derived from names, for the plans and journals that they wrote.
+"""What earlier releases derived from names, for the plans that they wrote.
 
-Their plans don't say whether they recover anything, and their record 0 doesn't list the steps'
-actions. Their sealed bundles must keep their verdicts, so never change these lists.
+Their plans don't say whether they recover anything, or who chose their objectives. Their sealed
+bundles must keep their verdicts, so never change these lists.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from drengine.runbook.types.runbook import Runbook, Step
-
-STEP_ACTIONS: Final[Mapping[str, Mapping[str, str]]] = {
-    "mhsm-backup-readiness": {"inventory": "readiness.inventory", "check": "readiness.check"},
-    "mhsm-full-recovery": {
-        "adopt-hsm": "hsm.adopt",
-        "create-early": "hsm.create",
-        "create-hsm": "hsm.create",
-        "exchange-key": "securitydomain.exchange_key",
-        "upload-domain": "securitydomain.upload",
-        "restore": "hsm.restore",
-    },
-    "mhsm-recover-deleted": {"recover": "hsm.recover_deleted"},
-    "mhsm-standby-refresh": {"restore": "standby.refresh", "mark-standby": "standby.mark"},
-    "mhsm-standby-takeover": {"mark-standby": "standby.mark"},
-}
-"""Shipped runbook -> step -> action, for the steps that `purpose` asks about."""
 
 _COMMANDS: Final = ("command", "command.checked")
 _RECOVERING_NOTHING: Final = frozenset(

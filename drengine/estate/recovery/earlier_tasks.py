@@ -1,7 +1,7 @@
-"""Convert the manual tasks that earlier releases recorded only as sentences.
+"""Convert the manual tasks that earlier releases recorded partly or only as sentences.
 
-The id of such a task is its sentence. Those releases derived the ids that people see and sign from
-it, so these stay the same.
+The id of a task without a record is its sentence. Those releases derived the ids that people
+see and sign from it, so these stay the same.
 
 The patterns here must keep matching those releases' words. They are never applied to what this
 version records: code that needs a new fact records it as data.
@@ -16,7 +16,14 @@ from typing import Any, Final
 
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.run import WORK_LEFT, StepState
-from drengine.engine.state.tasks import LATE_SWITCH, TASK_KINDS, ManualTask, assumed_hsm, task_key
+from drengine.engine.state.tasks import (
+    LATE_SWITCH,
+    TASK_KINDS,
+    UNTIL_SEARCHED,
+    ManualTask,
+    assumed_hsm,
+    task_key,
+)
 from drengine.estate.recovery.follow_up import (
     ALL_KNOWN,
     CONSUMERS,
@@ -35,6 +42,10 @@ _LONGEST_OWNER: Final = 60
 _CONSUMER: Final = re.compile(r"owner of (?:the [^:]* )?([^: ]+): ")
 _WITHOUT_KEY: Final = re.compile(r"owner of [^:]*: (.*?) has no key: ")
 _LATE_COMMAND: Final = re.compile(r" plan sqlmi-repoint .* --out late\.json")
+_REGION_SEARCH: Final = re.compile(
+    r"when (?P<region>.+?) is back, .*(?P<gap>Azure didn't show all resources while .+ was lost)"
+)
+_SCOPE_SEARCH: Final = re.compile(r"check whether this hides a consumer: (?P<gap>.*)", re.DOTALL)
 
 _COMPARISON: Final = "proof.protection"
 _OWN_ACTIONS: Final = ("consumer.", "proof.", "sql.", "users.")
@@ -129,12 +140,12 @@ def convert_tasks(first_record: FirstRecord, step: StepState) -> list[ManualTask
     are drengine's own: those of a shipped action, or of a known task in a shipped runbook.
     """
     outputs: Any = step.outputs
-    action = first_record.get("actions", {}).get(step.id, "")  # the first releases recorded none
+    action = first_record["actions"].get(step.id, "")
     is_shipped = first_record["runbook"]["name"] in _SHIPPED_RUNBOOKS
     is_own_action = action.startswith(_OWN_ACTIONS) or (is_shipped and not action)
     may_be_shipped_task = is_shipped and action in (WORK_ACTION, "") and TASK_KINDS not in outputs
     actions = (
-        *first_record.get("actions", {}).values(),
+        *first_record["actions"].values(),
         *first_record.get("clean_up", {}).values(),
     )
     hsm = assumed_hsm(first_record["inputs"], actions)
@@ -185,6 +196,17 @@ def _split_input(word: str) -> tuple[str, str]:
     return name, value
 
 
+def with_gap(task: ManualTask) -> ManualTask:
+    """Add the unchecked scope and the lost region to a search's task that has them only as text."""
+    if task.gap or UNTIL_SEARCHED not in task.kinds:
+        return task
+    for pattern in (_REGION_SEARCH, _SCOPE_SEARCH):
+        if match := pattern.match(task.text):
+            region = match.groupdict().get("region", "")
+            return replace(task, gap=task_key(match["gap"]), region=region)
+    return task
+
+
 def is_converted(task: ManualTask) -> bool:
     """Return whether a task was read from a sentence. Its resource is then a name, not an id."""
     return task.id == task.sentence
@@ -200,13 +222,3 @@ def lacks_retention(comparison: Mapping[str, Any]) -> bool:
     if UNRECORDED in comparison:
         return "retention" in comparison[UNRECORDED]
     return any("retention" in str(sentence) for sentence in comparison.get("not_checked") or ())
-
-
-def is_about_gap(task: ManualTask, gap: str) -> bool:
-    """Return whether a task is about an unchecked scope. Up to 0.7.0, only its text shows that."""
-    return task.gap == task_key(gap) if task.gap else gap in task.text
-
-
-def waits_for_region(task: ManualTask, region: str) -> bool:
-    """Return whether a search waits for a lost region. Up to 0.7.0, only its text shows that."""
-    return task.region == region if task.gap else f"when {region} is back" in task.text

@@ -41,7 +41,7 @@ class FinishedRestore:
     Attributes:
         source, target: the resource ids of the instances.
         databases, new_names: their names on the source and on the target, in the same order.
-        lost_since: UTC text; the writes after it may be lost.
+        lost_since: UTC text; the writes after it may be lost. Empty if Azure dates no backup.
         is_of_all: it was asked for all of the source's databases, and none was cancelled.
     """
 
@@ -57,7 +57,7 @@ class FinishedRestore:
     def lost_writes(self) -> str:
         """A noun phrase with what may be lost, and where the databases are now."""
         since_ms = instant_ms(self.lost_since)
-        since = f"after {utc_seconds(since_ms)}" if since_ms else "since the last geo-backup"
+        since = f"after {utc_seconds(since_ms)}" if since_ms else "since an hour before the outage"
         return (
             f"any writes {since} to {format_names(self.databases)} of {name_of(self.source)}"
             f" (geo-restored to {name_of(self.target)})"
@@ -73,7 +73,6 @@ def find_finished_restore(run: RunState) -> FinishedRestore | None:
             continue
         sources = [text(row.get("source")).rpartition("/databases/") for row in rows]
         targets = [text(row.get("target")).rpartition("/databases/") for row in rows]
-        oldest_backup = min(text(row.get("backup_at")) for row in rows)  # empty if one is unknown
         has_cancelled = any(other.outputs.get(LEFT_OUT) for other in run.steps.values())
         return FinishedRestore(
             run.run,
@@ -81,7 +80,7 @@ def find_finished_restore(run: RunState) -> FinishedRestore | None:
             target=targets[0][0],
             databases=tuple(name for _, _, name in sources),
             new_names=tuple(name for _, _, name in targets),
-            lost_since=oldest_backup or text(outputs.get("lost_since")),
+            lost_since=text(outputs.get("lost_since")),
             is_of_all=not (has_cancelled or run.first_record["inputs"].get("databases")),
         )
     return None

@@ -190,9 +190,7 @@ class KeyCount:
 
 
 def _name_first(names: Sequence[str]) -> str:
-    shown = ", ".join(sorted(names, key=str.lower)[:_NAMES_IN_HEADLINE])
-    others = len(names) - _NAMES_IN_HEADLINE
-    return one_line(f"{shown} and {others} more" if others > 0 else shown)
+    return one_line(format_names(sorted(names, key=str.lower), most=_NAMES_IN_HEADLINE))
 
 
 def qualify_verdict(verdict: str, count: KeyCount | None, not_arrived: Sequence[str] = ()) -> str:

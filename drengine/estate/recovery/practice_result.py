@@ -132,7 +132,7 @@ def _steps_by_action(states: Sequence[RunState]) -> PracticeSteps:
     """Return the step of each action, without those that weren't needed. The root's step wins."""
     steps: dict[str, StepState] = defaultdict(lambda: StepState(""))
     for state in reversed(states):
-        for step_id, action in state.first_record.get("actions", {}).items():
+        for step_id, action in state.first_record["actions"].items():
             step = state.steps[step_id]
             was_due = step.is_overridden or step.errors_by_code
             is_needless = step.status is StepStatus.SKIPPED and not was_due

@@ -6,7 +6,7 @@ the plan nor the installed actions are read, so this is cheap enough to do for e
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from enum import Enum, auto
 from typing import Final
 
@@ -14,7 +14,6 @@ from drengine.common.json_values import mapping, text, texts
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.run import RunState, StepStatus
 from drengine.estate.consumers.listeners import WORKING_GROUPS
-from drengine.estate.recovery.earlier_plans import STEP_ACTIONS
 
 CREATES_HSM: Final = ("hsm.create", "hsm.adopt")
 ADOPTS_HSM: Final = ("hsm.adopt", "hsm.adopt_candidate")
@@ -100,7 +99,7 @@ def purpose_of(first_record: FirstRecord) -> Purpose:
 
 def actions_of(first_record: FirstRecord) -> list[str]:
     """Return a run's actions, including those of the child recovery that an extension wraps."""
-    return [*_step_actions(first_record).values(), *first_record.get("child_actions", ())]
+    return [*first_record["actions"].values(), *first_record.get("child_actions", ())]
 
 
 def origin_of(first_record: FirstRecord) -> str:
@@ -162,7 +161,7 @@ RECOVERY_MARKS: Final = (b'"incident_at":', b'"hsm.claim"', b'"proof.protection"
 def steps_that(first_record: FirstRecord, actions: Collection[str]) -> list[str]:
     """Return the ids of a run's steps that have one of the actions."""
     step_ids = first_record.get("steps", ())
-    action_by_step = _step_actions(first_record)
+    action_by_step = first_record["actions"]
     return [step for step in step_ids if action_by_step.get(step) in actions]
 
 
@@ -173,16 +172,3 @@ def working_groups_of(run: RunState) -> Iterator[tuple[str, str]]:
     for name in steps_that(run.first_record, PROVES_SEEDING):
         if run.steps[name].status is StepStatus.SUCCEEDED:
             yield text(mapping(run.first_record["inputs"].get("pair")).get("group")), name
-
-
-def _step_actions(first_record: FirstRecord) -> Mapping[str, str]:
-    """Return step id -> action, from record 0.
-
-    Earlier releases didn't record that, so it is looked up in `STEP_ACTIONS` by the runbook's
-    name. The result then has only some steps, and is empty for an unknown runbook.
-    """
-    if "actions" in first_record:
-        return first_record["actions"]
-    # A journal from someone else may name no runbook.
-    runbook = first_record.get("runbook") or {}  # type: ignore[unreachable]
-    return STEP_ACTIONS.get(runbook.get("name", ""), {})

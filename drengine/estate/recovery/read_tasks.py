@@ -10,7 +10,12 @@ from typing import Any
 from drengine.engine.state.run import URGENT, WORK_LEFT, RunState, StepState
 from drengine.engine.state.tasks import MANUAL_TASKS, ManualTask
 from drengine.estate.consumers.listeners import DELETED_LISTENERS, LostListener, reported_listeners
-from drengine.estate.recovery.earlier_tasks import convert_tasks, read_marked, read_sentence
+from drengine.estate.recovery.earlier_tasks import (
+    convert_tasks,
+    read_marked,
+    read_sentence,
+    with_gap,
+)
 
 
 def tasks_in(outputs: Mapping[str, Any]) -> list[ManualTask]:
@@ -22,7 +27,7 @@ def _find_records(outputs: Mapping[str, Any], sentences: Iterable[str]) -> list[
     """Return the record that a step's outputs have for each sentence."""
     stored = outputs.get(MANUAL_TASKS)
     rows = stored if isinstance(stored, list | tuple) else ()
-    records = [ManualTask.from_json(row) for row in rows if isinstance(row, Mapping)]
+    records = [with_gap(ManualTask.from_json(row)) for row in rows if isinstance(row, Mapping)]
     by_sentence = {task.sentence: task for task in records}
     return [by_sentence.get(sentence) or read_marked(sentence, outputs) for sentence in sentences]
 

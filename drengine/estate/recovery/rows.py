@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
-from drengine.common.text import format_count, one_line
+from drengine.common.text import format_count, format_names, one_line
 from drengine.estate.consumers.database_status import is_coming_online, is_online
 
 MOST_ROWS: Final = 4
@@ -102,8 +102,7 @@ def abbreviate(names: Sequence[str], width: int = _NAMES_WIDTH) -> str:
         if len(", ".join([*shown, name])) > width:
             break
         shown.append(name)
-    more = f" and {len(names) - len(shown)} more" if names[len(shown) :] else ""
-    return one_line(", ".join(shown) + more)
+    return one_line(format_names(names, most=len(shown)))
 
 
 def sum_up(rows: Iterable[ResourceRow], most: int = MOST_ROWS) -> list[ResourceRow]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from drengine.common.shell import command
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.common.times import HOUR_MS
 from drengine.engine.state.run import RunState
 from drengine.estate.recovery.practice_steps import PURGE_AFTER_SQL
@@ -92,11 +92,11 @@ def unpurged_hsm_lines(state: RunState, now_ms: int) -> list[str]:
     hsm = unpurged_hsm(state)
     if hsm is None:
         return []
-    age = spell_ms(max(now_ms - hsm.since_ms, 0))
+    age = format_duration(max(now_ms - hsm.since_ms, 0))
     text = f"✗ {hsm.name} may hold {hsm.holds}: {age} old, about {hsm.cost(now_ms):.0f} USD so far"
     # Only a practice with an instance has both of its HSMs at the same time.
     target = state.first_record["inputs"].get("target_hsm")
-    actions = state.first_record.get("actions", {})
+    actions = state.first_record["actions"]
     creations = (state.steps[step] for step in actions if actions[step] == "hsm.create")
     if hsm.name != target and any(creation.may_have_changed for creation in creations):
         text += f"; {target} is billed, too"

@@ -6,12 +6,12 @@ therefore shows that the recovered HSM has the private key from before.
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from drengine.common.base64_text import decode_base64, encode_base64
 from drengine.common.canonical_json import canonical, parse_line, sha256_hex
 from drengine.common.errors import InputError, InputFileError
 from drengine.common.files import read_bounded
@@ -132,7 +132,7 @@ def signature_document(bundle: Path, request: HsmSignRequest, signature: bytes) 
         "algorithm": request.algorithm,
         "manifest_sha256": request.sha256,
         "inventory_sha256": request.inventory_sha256,
-        "signature": base64.b64encode(signature).decode(),
+        "signature": encode_base64(signature),
     }
     return canonical(doc) + b"\n"
 
@@ -146,7 +146,7 @@ def signature_problem(
     """
     try:
         doc = parse_line(data)
-        signature = base64.b64decode(doc["signature"], validate=True)
+        signature = decode_base64(doc["signature"])
         key = _keys_of(inventory).get((doc["key"], doc["version"]))
         key_path = f"{doc['hsm']}/{doc['key']}/{doc['version']}"
         expected = {
@@ -154,7 +154,7 @@ def signature_problem(
             "hsm": str(plan.root.inputs.get("target_hsm")),
             "manifest_sha256": manifest_sha256,
             "inventory_sha256": sha256_hex(inventory),
-            "signature": base64.b64encode(signature).decode(),
+            "signature": encode_base64(signature),
         }
     except (ValueError, KeyError, TypeError) as error:
         return f"cannot be read: {error}", ""

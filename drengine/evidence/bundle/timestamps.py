@@ -10,7 +10,7 @@ import base64
 import hashlib
 import os
 import re
-import tempfile
+import secrets
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -46,11 +46,6 @@ LATE_MS: Final = 15 * 60_000
 EARLY_MS: Final = 5 * 60_000
 """How far the engine's clock may be ahead of an authority's clock."""
 
-_HASH: Final = re.compile(r"^Hash Algorithm: (\S+)$", re.MULTILINE)
-_TIME: Final = re.compile(r"^Time stamp: (.+)$", re.MULTILINE)
-_ACCURACY: Final = re.compile(r"\b(0x[0-9A-Fa-f]+) (seconds|millis)")
-_NONCE: Final = re.compile(rb"^Nonce: (\S+)$", re.MULTILINE)
-_IMPRINT_DIGITS: Final = 64
 _ACCEPTED_HASHES: Final = ("sha256", "sha384", "sha512")
 
 
@@ -70,6 +65,46 @@ class Stamp:
     accuracy_ms: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class _Statement:
+    """What an authority's reply says (TSTInfo in RFC 3161). Its signature is not checked yet."""
+
+    algorithm: str
+    digest: bytes
+    time: datetime
+    accuracy_ms: int
+    nonce: int | None
+
+
+def _read_statement(reply: bytes) -> _Statement | None:
+    """Return what an authority's reply says; None if it is no reply, or grants no stamp."""
+    # Not `cryptography`: it reads only DER, and openssl also verifies replies in BER.
+    from asn1crypto import cms, tsp  # noqa: PLC0415 - slow to load, and most runs have no stamps
+
+    try:
+        response = tsp.TimeStampResp.load(reply)
+        status = response["status"]["status"].native
+        content = response["time_stamp_token"]["content"]["encap_content_info"].dump()
+        # Named explicitly, because asn1crypto expects another type if the version is 1.
+        signed = cms.EncapsulatedContentInfo.load(content)["content"].parsed
+        imprint = signed["message_imprint"].native
+        accuracy = signed["accuracy"].native or {}
+        statement = _Statement(
+            algorithm=imprint["hash_algorithm"]["algorithm"],
+            digest=imprint["hashed_message"],
+            time=signed["gen_time"].native,
+            accuracy_ms=(accuracy.get("seconds") or 0) * 1000 + (accuracy.get("millis") or 0),
+            nonce=signed["nonce"].native,
+        )
+    except Exception:  # noqa: BLE001 - asn1crypto has no error of its own for damaged data
+        return None
+    if status not in ("granted", "granted_with_mods"):
+        return None
+    # For the year 0, asn1crypto returns a class of its own.
+    is_time_readable = statement.time.year > 0 and statement.time.tzinfo is UTC
+    return statement if is_time_readable else None
+
+
 def check_stamp(data: Path, token: Path, roots: Path) -> Stamp:
     """Check a time-stamp token over a file.
 
@@ -80,48 +115,34 @@ def check_stamp(data: Path, token: Path, roots: Path) -> Stamp:
     Raises:
         InputFileError: openssl is not installed.
     """
+    try:
+        statement = _read_statement(read_bounded(token, MAX_TOKEN_BYTES))
+    except OSError as error:
+        return Stamp(f"cannot be read: {error.strerror}")
+    if statement is None:
+        return Stamp("is not a time stamp")
+    time = _format_time(statement.time)
+    if statement.algorithm not in _ACCEPTED_HASHES:
+        return Stamp(f"uses {statement.algorithm[:20]}, which is not an accepted hash", time)
+    at_seconds = int(statement.time.timestamp())
     # `ts` stops without a configuration file, which builds for Windows often lack.
     ts = ["openssl", "ts", "-config", os.devnull]
-    dump = run([*ts, "-reply", "-in", str(token), "-text"], None)
-    output = dump.stdout.decode("utf-8", "replace").replace("\r\n", "\n")
-    algorithm = _HASH.search(output)
-    time = _TIME.search(output)
-    if dump.returncode != 0 or algorithm is None or time is None:
-        return Stamp("is not a time stamp")
-    if algorithm[1].lower() not in _ACCEPTED_HASHES:
-        return Stamp(f"uses {algorithm[1][:20]}, which can be forged", time[1])
-    try:
-        at_ms = stamp_ms(time[1])
-    except ValueError:
-        return Stamp("names a time that cannot be read", time[1])
     verify_command = [*ts, "-verify", "-data", str(data), "-in", str(token)]
     verify_command += ["-CAfile", str(roots)]
-    verification = run([*verify_command, "-attime", str(at_ms // 1000)], None)
+    verification = run([*verify_command, "-attime", str(at_seconds)], None)
     if b"Verification:" not in verification.stdout + verification.stderr:
         verification = run(
             verify_command, None
         )  # LibreSSL, which macOS has, knows no other time than now
     if verification.returncode != 0:
-        return Stamp(_explain_failure(verification.stderr.decode("utf-8", "replace")), time[1])
-    return Stamp("", time[1], at_ms, _accuracy_ms(output))
+        return Stamp(_explain_failure(verification.stderr.decode("utf-8", "replace")), time)
+    return Stamp("", time, at_seconds * 1000, statement.accuracy_ms)
 
 
-def _accuracy_ms(output: str) -> int:
-    """Return the accuracy that openssl's text dump of a time stamp states; 0 if it has none."""
-    line = output.partition("\nAccuracy: ")[2].partition("\n")[0]
-    units = {"seconds": 1000, "millis": 1}
-    return sum(int(amount, 16) * units[unit] for amount, unit in _ACCURACY.findall(line))
-
-
-def stamp_ms(text: str) -> int:
-    """Return the milliseconds of a time as openssl writes it: `Dec  1 09:05:30 2026 GMT`.
-
-    Raises:
-        ValueError: the text is not such a time.
-    """
-    whole_seconds = re.sub(r"\.[0-9]+", "", text)
-    time = datetime.strptime(whole_seconds, "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
-    return int(time.timestamp()) * 1000
+def _format_time(time: datetime) -> str:
+    """Write a time as openssl and the standalone verifier do: `Dec  1 09:05:30.25 2026 GMT`."""
+    fraction = f".{time.microsecond:06}".rstrip(".0")
+    return f"{time:%b} {time.day:2} {time:%H:%M:%S}{fraction} {time.year} GMT"
 
 
 def _explain_failure(output: str) -> str:
@@ -142,48 +163,32 @@ def request_stamp(url: str, data: bytes, *, seconds: float = ANSWER_SECONDS) -> 
         InputError: the URL is not an http(s) address.
         InputFileError: there was no response, or it is not a stamp over these bytes.
     """
+    from asn1crypto import tsp  # noqa: PLC0415 - slow to load, and most runs have no stamps
+
     check_address(url)
-    with tempfile.TemporaryDirectory(prefix="drengine-tsa-") as name:
-        file, query = Path(name) / "data", Path(name) / "query"
-        file.write_bytes(data)
-        query_made = run(
-            [
-                *("openssl", "ts", "-query", "-data", str(file), "-sha256", "-cert"),
-                *("-out", str(query)),
-            ],
-            None,
+    digest = hashlib.sha256(data).digest()
+    nonce = secrets.randbits(64)
+    imprint = {"hash_algorithm": {"algorithm": "sha256"}, "hashed_message": digest}
+    query = {"version": "v1", "message_imprint": imprint, "nonce": nonce, "cert_req": True}
+    reply = _post(url, tsp.TimeStampReq(query).dump(), seconds)
+    statement = _read_statement(reply)
+    if statement is None:
+        raise InputFileError(f"the time-stamp authority {url} gave no time stamp")
+    if (statement.algorithm, statement.digest) != ("sha256", digest):
+        raise InputFileError(
+            f"the time-stamp authority {url} stamped something else than it was asked for"
         )
-        if query_made.returncode != 0:
-            raise InputFileError("making a time-stamp query: openssl did not make one")
-        reply = _post(url, query.read_bytes(), seconds)
-        reply_file = Path(name) / "reply"
-        reply_file.write_bytes(reply)
-        reply_dump = run(["openssl", "ts", "-reply", "-in", str(reply_file), "-text"], None)
-        if reply_dump.returncode != 0 or b"Status: Granted" not in reply_dump.stdout:
-            raise InputFileError(f"the time-stamp authority {url} gave no time stamp")
-        if _imprint(reply_dump.stdout) != hashlib.sha256(data).hexdigest():
-            raise InputFileError(
-                f"the time-stamp authority {url} stamped something else than it was asked for"
-            )
-        query_dump = run(["openssl", "ts", "-query", "-in", str(query), "-text"], None)
-        if _NONCE.findall(reply_dump.stdout) != _NONCE.findall(query_dump.stdout):
-            raise InputFileError(
-                f"the time-stamp authority {url} answered another request: the nonce differs"
-            )
-        return reply
+    if statement.nonce != nonce:
+        raise InputFileError(
+            f"the time-stamp authority {url} answered another request: the nonce differs"
+        )
+    return reply
 
 
 def check_address(url: str) -> None:
     """Raise `InputError` unless the URL is an http(s) address."""
     if urlsplit(url).scheme not in ("http", "https"):
         raise InputError(f"the time-stamp authority {url[:200]!r} is not an http(s) address")
-
-
-def _imprint(reply_dump: bytes) -> str:
-    """Return the digest that openssl shows in a reply, as hex digits."""
-    output = reply_dump.decode("utf-8", "replace").partition("Message data:")[2]
-    rows = re.findall(r"^ +[0-9a-f]{4} - ([0-9a-f \-]{47}) ", output, re.MULTILINE)
-    return re.sub(r"[^0-9a-f]", "", "".join(rows))[:_IMPRINT_DIGITS]
 
 
 def _post(url: str, query: bytes, seconds: float) -> bytes:

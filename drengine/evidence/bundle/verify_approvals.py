@@ -14,6 +14,7 @@ from typing import Any, Final
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.common.errors import DrError
 from drengine.common.json_values import mapping, objects, text, texts
+from drengine.common.text import format_duration
 from drengine.common.times import SKEW_MS, utc_seconds
 from drengine.engine.state.first_record import FirstRecord, as_first_record
 from drengine.engine.state.notes import NOTED
@@ -49,7 +50,6 @@ from drengine.evidence.bundle.merkle import MerkleTree
 from drengine.evidence.bundle.timestamps import EARLY_MS, LATE_MS
 from drengine.evidence.bundle.verify_order import ORDER_RECORDS, GateOrder
 from drengine.evidence.facts.planned import outline_of
-from drengine.evidence.text import duration
 from drengine.kit.format.chain import judge_in_version, version_label, why_not_next
 from drengine.kit.format.version import Version, read_version
 from drengine.runbook.types.plan import Plan
@@ -128,7 +128,7 @@ class _WatchedChain:
     """
 
     first_record: FirstRecord
-    first_sha256: str
+    record_0: Record
     runbook: Runbook | None
     records_to_check: set[int]
     requests: dict[int, _Request] = field(default_factory=dict)
@@ -202,7 +202,7 @@ class BundleWatch:
         if chain is None:
             records_to_check = self.records_to_check.get(record.run, set())
             chain = self.chains[record.run] = _WatchedChain(
-                as_first_record(record), record.sha256, self._runbook(record), records_to_check
+                as_first_record(record), record, self._runbook(record), records_to_check
             )
             if chain.runbook is not None:
                 problems += self.order.begin(record, chain.runbook)
@@ -328,10 +328,8 @@ class BundleWatch:
     def _check_signed_note(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
         """Yield a problem if the signature of a person's note is not valid for that note."""
         body = record.body
-        asked = asked_to_note(
-            record.run, chain.first_record, chain.first_sha256, text(body.get("why")), body
-        )
-        if why := self._count_if_valid(chain, _Request({}, chain.first_sha256), asked, record):
+        asked = asked_to_note(chain.record_0, text(body.get("why")), body)
+        if why := self._count_if_valid(chain, _Request({}, asked.sha256), asked, record):
             yield f"record {record.seq}: the signed note of {record.actor} does not count: {why}"
 
     def _check_decision(self, chain: _WatchedChain, record: Record) -> Iterator[str]:
@@ -548,7 +546,7 @@ class BundleWatch:
         if chain is None or true_sha256 != sha256:
             return f"names record {seq} of {run} with a digest that it does not have", wall_ms
         if wall_ms - stamped_ms > EARLY_MS + self.set_back_ms:
-            early = duration(wall_ms - stamped_ms)
+            early = format_duration(wall_ms - stamped_ms)
             return f"was stamped {early} before record {seq} of {run} is dated", wall_ms
         if stamped_ms - wall_ms < LATE_MS:
             chain.covered_seq = max(chain.covered_seq, seq)

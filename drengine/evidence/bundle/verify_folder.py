@@ -23,6 +23,7 @@ from drengine.common.canonical_json import digest, parse_canonical, sha256_hex
 from drengine.common.errors import DrError
 from drengine.common.files import is_litter, read_file
 from drengine.common.ids import RunId, child_id, root_of, run_id_of
+from drengine.common.text import format_names
 from drengine.engine.journal import verify as journal_verify
 from drengine.engine.journal.verify import Problem
 from drengine.engine.state.first_record import as_first_record
@@ -63,7 +64,6 @@ _BLOCK_BYTES: Final = 8 << 20
 MALFORMED_INPUT_ERRORS: Final = (KeyError, TypeError, ValueError, AttributeError, RecursionError)
 """The errors that an edited file can cause. They are listed as problems, not raised."""
 
-_MAX_LITTER_NAMES: Final = 5
 _UNSIGNED: Final = (
     "There is no signature: this check shows that the files fit each other, not who made them."
 )
@@ -202,9 +202,7 @@ class FolderCheck:
                 self.problem(str(self.folder), f"holds more than {MAX_FILES} files")
                 break
         if self.litter:
-            examples = ", ".join(name.strip() for name in sorted(self.litter)[:_MAX_LITTER_NAMES])
-            if len(self.litter) > _MAX_LITTER_NAMES:
-                examples += f" and {len(self.litter) - _MAX_LITTER_NAMES} more"
+            examples = format_names([name.strip() for name in sorted(self.litter)])
             self.notes.append(
                 f"Left here by Finder, Explorer, an editor or a sync tool: {examples}. They"
                 " are no part of the evidence, were not read, and can be deleted."

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from drengine.common.text import format_duration
 from drengine.engine.trust.dsse import MAX_ENVELOPE_BYTES, parse_json
 from drengine.evidence.bundle.layout import ATTESTATION, STAMPS, is_stamp
 from drengine.evidence.bundle.timestamps import (
@@ -23,7 +24,7 @@ from drengine.evidence.bundle.timestamps import (
 from drengine.evidence.bundle.verify_approvals import BundleWatch
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS
-from drengine.evidence.text import duration, utc
+from drengine.evidence.text import utc
 
 CHECKPOINT: Final = "drengine/checkpoint/v1"
 STAMPS_SCHEMA: Final = "drengine/stamps/v1"
@@ -117,7 +118,7 @@ class StampCheck:
         delay_ms = at_ms - newest_ms
         if delay_ms > LATE_MS:
             self.check.notes.append(
-                f"{name} was made {duration(delay_ms)} after the newest record,"
+                f"{name} was made {format_duration(delay_ms)} after the newest record,"
                 f" {utc(newest_ms)}: it shows what was sealed by then, not that the records are as"
                 " they were made."
             )
@@ -144,12 +145,13 @@ class StampCheck:
         if ahead_ms > CLOCK_LIMIT_MS:
             self.check.notes.append(
                 f"{token}: by the authority's time the host's clock was at least"
-                f" {duration(ahead_ms)} ahead."
+                f" {format_duration(ahead_ms)} ahead."
             )
         if delay_ms > LATE_MS:
             self.check.notes.append(
-                f"{token} was made {duration(delay_ms)} after the newest record that it covers,"
-                f" {newest_record}: it does not show that these records are as they were made."
+                f"{token} was made {format_duration(delay_ms)} after the newest record that it"
+                f" covers, {newest_record}: it does not show that these records are as they were"
+                " made."
             )
 
     def _verify_stamp(self, data: str, token: str) -> Stamp | None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from drengine.common.azure_ids import region_key
 from drengine.common.json_values import text
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_duration
 from drengine.engine.state.run import StepStatus
 from drengine.estate.recovery.outcome import Holds, Reached, Verdict
 from drengine.estate.recovery.purpose import CHECKS_FAILOVER, FAILS_OVER_GROUP, RESTORES
@@ -20,7 +20,7 @@ from drengine.evidence.facts.corrective_actions import FollowUp, count_real_devi
 from drengine.evidence.facts.deviations import format_clock_offset
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, EvidenceFacts
 from drengine.evidence.facts.verdict import NOTHING_RECOVERED
-from drengine.evidence.text import duration, short
+from drengine.evidence.text import short
 
 _FOUR_HOURS: Final = 4 * 3_600_000
 _TWO: Final = 2
@@ -161,13 +161,15 @@ def _check_objectives_set(facts: EvidenceFacts) -> Condition:
         return _no("the runbook sets no RTO or no RPO")
     if facts.default_objectives:
         return _no(f"drengine's default {' and '.join(facts.default_objectives)} applied")
-    reason = f"RTO {duration(facts.rto.target_ms)}, RPO {duration(facts.rpo.target_ms)}"
+    reason = (
+        f"RTO {format_duration(facts.rto.target_ms)}, RPO {format_duration(facts.rpo.target_ms)}"
+    )
     return _yes(reason)
 
 
 def _check_rto(facts: EvidenceFacts) -> Condition:
     simulated = " in simulated time" if facts.rto.is_simulated else ""
-    measured = facts.rto.why or duration(facts.rto.actual_ms) + simulated
+    measured = facts.rto.why or format_duration(facts.rto.actual_ms) + simulated
     reason = f"RTO {facts.rto.reached}: {measured}"
     return _yes(reason) if facts.rto.reached is Reached.MET else _no(reason)
 
@@ -180,7 +182,7 @@ def _check_four_hours(facts: EvidenceFacts) -> Condition:
     users = facts.users
     if users and users.key_count and users.without_key:
         return _no(str(users.key_count).rstrip("."))
-    reason = f"recovered in {duration(actual)}; MAS Notice FSM-N05 gives critical systems 4h"
+    reason = f"recovered in {format_duration(actual)}; MAS Notice FSM-N05 gives critical systems 4h"
     return _yes(reason) if 0 <= actual <= _FOUR_HOURS else _no(reason)
 
 
@@ -195,7 +197,7 @@ def _check_backup_restored(facts: EvidenceFacts) -> Condition:
 
 def _check_backup_age(facts: EvidenceFacts) -> Condition:
     """Hold if the recovery point objective (RPO) was met."""
-    reason = f"RPO {facts.rpo.reached}: {facts.rpo.why or duration(facts.rpo.actual_ms)}"
+    reason = f"RPO {facts.rpo.reached}: {facts.rpo.why or format_duration(facts.rpo.actual_ms)}"
     return _yes(reason) if facts.rpo.reached is Reached.MET else _no(reason)
 
 
@@ -317,7 +319,7 @@ def _check_clock_compared(facts: EvidenceFacts) -> Condition:
     worst_ms = max((clock.ahead_ms for clock in facts.clocks), key=abs)
     if abs(worst_ms) > CLOCK_LIMIT_MS:
         return _no(f"the host's clock was {format_clock_offset(worst_ms)} the services'")
-    return _yes(f"the host's clock was within {duration(CLOCK_LIMIT_MS)} of the services'")
+    return _yes(f"the host's clock was within {format_duration(CLOCK_LIMIT_MS)} of the services'")
 
 
 def _check_deviations_recorded(facts: EvidenceFacts) -> Condition:

@@ -14,6 +14,7 @@ from typing import Any, Final, cast
 from drengine.common.canonical_json import JsonObject
 from drengine.common.earlier_wordings import without_output
 from drengine.common.json_values import mapping, text, texts
+from drengine.common.text import format_duration
 from drengine.common.traits import Trait
 from drengine.engine.state.first_record import FirstRecord
 from drengine.engine.state.notes import NOTED, TIMES
@@ -27,7 +28,6 @@ from drengine.evidence.facts.earlier_deviations import parse_outage_effect
 from drengine.evidence.facts.json_fields import clock_offsets_ms, error_text, findings, moment
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, ClockFacts, DeviationFacts, EvidenceFacts
 from drengine.evidence.outside_text import describe_outside_work
-from drengine.evidence.text import duration
 from drengine.runbook.types.findings import Severity
 
 VIRTUAL: Final = "virtual time went back"
@@ -509,7 +509,7 @@ def clock_deviations(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[De
                 at=moment(opening),
                 actor="engine",
                 text=f"the host's clock was {format_clock_offset(clock.ahead_ms)} the services';"
-                f" at most {duration(CLOCK_LIMIT_MS)} is taken for right",
+                f" at most {format_duration(CLOCK_LIMIT_MS)} is taken for right",
                 resolution="",
             )
 
@@ -517,4 +517,4 @@ def clock_deviations(clocks: Sequence[tuple[Record, ClockFacts]]) -> Iterator[De
 def format_clock_offset(ahead_ms: int) -> str:
     """Return a clock offset in words, such as `2m ahead of` or `2m behind`."""
     direction = "ahead of" if ahead_ms >= 0 else "behind"
-    return f"{duration(abs(ahead_ms))} {direction}"
+    return f"{format_duration(abs(ahead_ms))} {direction}"

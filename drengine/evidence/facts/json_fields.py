@@ -10,12 +10,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject
-from drengine.common.cautions import SHOWN_ONCE
 from drengine.common.json_values import count, mapping, objects, text
 from drengine.engine.state.read_traits import traits_of_finding, unchecked_output
 from drengine.engine.state.records import Record
 from drengine.evidence.facts.types import FindingFacts, Moment, RequestFacts
-from drengine.runbook.types.findings import CAUSE
 
 _FIRST_ERROR_STATUS: Final = 400
 _NOT_FOUND: Final = 404
@@ -51,7 +49,6 @@ def findings(body: JsonObject, stage: str) -> tuple[FindingFacts, ...]:
             traits=traits_of_finding(doc),
             unchecked_output=unchecked_output(doc),
             is_cause="access_cause" in mapping(doc.get("facts")),
-            is_always_shown=text(mapping(doc.get("facts")).get(CAUSE)) not in SHOWN_ONCE,
         )
         for doc in objects(body.get("findings"))
     )

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from drengine.common.text import format_duration
 from drengine.estate.recovery.outcome import Reached
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts, Share
-from drengine.evidence.text import duration
 
 _MAX_CAUSES: Final = 5
 _ACTIVITIES: Final = {
@@ -39,8 +39,8 @@ class Spent:
     def __str__(self) -> str:
         """Return the duration, the step and the activity on one line."""
         if not self.step:
-            return f"{duration(self.ms)} {self.on}"
-        return f"{duration(self.ms)} {self.step}: {self.on}"
+            return f"{format_duration(self.ms)} {self.on}"
+        return f"{format_duration(self.ms)} {self.step}: {self.on}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +64,10 @@ class Missed:
         """Return one line that says by how much the objective was missed."""
         if self.late_ms is None:
             return f"{self.name} {self.why}"
-        actual, target = duration(self.actual_ms), duration(self.target_ms)
+        actual, target = format_duration(self.actual_ms), format_duration(self.target_ms)
         # Durations are rounded down, so a narrow miss looks like its target.
         comparison = f"more than {target}" if actual == target else f"{actual} instead of {target}"
-        line = f"{self.name} missed by {duration(self.late_ms)}: {comparison}"
+        line = f"{self.name} missed by {format_duration(self.late_ms)}: {comparison}"
         return f"{line}; {self.why}" if self.why else line
 
     def lines(self) -> list[str]:

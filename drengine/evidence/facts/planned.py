@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Any, Final
 
-from drengine.common.errors import DrError, InputError, RunbookError
+from drengine.common.errors import DrError, InputError
 from drengine.common.ids import RunId, child_id, root_of
 from drengine.common.json_values import mapping, objects, text, texts
 from drengine.common.times import HOUR_MS
@@ -22,7 +21,8 @@ from drengine.engine.state.records import Record
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.earlier_plans import EARLIER_DEFAULT_HOURS
 from drengine.evidence.text import cut
-from drengine.runbook.types.plan import DerivedStep, Plan, PlanPart, with_derived
+from drengine.runbook.loading.from_plan import runbook_of_part
+from drengine.runbook.types.plan import Plan, PlanPart
 from drengine.runbook.types.runbook import Runbook, Step
 
 
@@ -66,27 +66,7 @@ def outline_of_part(part: PlanPart) -> Outline:
     Raises:
         InputError: its runbook cannot be read.
     """
-    return Outline(part, _parse_runbook(part.runbook_text, part.runbook_name, part.derived))
-
-
-@lru_cache(maxsize=64)
-def _parse_runbook(runbook_text: str, name: str, derived: tuple[DerivedStep, ...]) -> Runbook:
-    """Parse a plan's runbook, or raise `InputError`. Cached, since many chains share one."""
-    from drengine.runbook.loading.named_values import parse_runbook  # noqa: PLC0415 - loads pydantic
-    from drengine.runbook.loading.schema import RunbookDoc, build_runbook, read_as  # noqa: PLC0415 - loads pydantic
-    from drengine.runbook.problems import Problems  # noqa: PLC0415 - loads the YAML parser
-
-    try:
-        problems = Problems(parse_runbook(runbook_text, name))
-        doc = read_as(RunbookDoc, problems)
-        if doc is not None and not problems:
-            return with_derived(build_runbook(doc, problems), derived)
-        errors = problems.in_order()
-    except RunbookError as error:
-        errors = [error]
-    except (IndexError, ValueError, TypeError) as error:
-        raise InputError(f"the runbook {name!r} in the plan cannot be read: {error}") from error
-    raise InputError(f"the runbook {name!r} in the plan cannot be read: {errors[0].message}")
+    return Outline(part, runbook_of_part(part))
 
 
 _NEW_PROCESS: Final = frozenset(

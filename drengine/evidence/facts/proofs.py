@@ -16,7 +16,7 @@ from typing import Final
 
 from drengine.common.errors import DrError
 from drengine.common.json_values import count, flag, mapping, objects, text, texts
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_names
 from drengine.engine.state.run import BY_PUBLIC_KEY, PROVED_BY_USE, StepStatus
 from drengine.estate.access.verdict import HasKey
 from drengine.estate.consumers.database_status import is_online
@@ -65,8 +65,6 @@ _EQUIVALENT_ACTIONS: Final = {
 
 _ENGINE: Final = "engine"
 _PRIMARY: Final = "primary database"
-_MAX_NAMES: Final = 5
-"""The maximum number of names in a criterion's detail. The report's tables list all of them."""
 
 
 _HAVE_KEY: Final = (
@@ -377,7 +375,7 @@ def role_criteria(proofs: Sequence[ProofStep]) -> tuple[Criterion, ...]:
 
     detail = f"{roles.expected - len(roles.missing)} of {roles.expected}"
     if roles.missing:
-        detail += f"; missing: {', '.join(roles.missing[:_MAX_NAMES])}"
+        detail += f"; missing: {format_names(roles.missing)}"
     if roles.gone:
         statement = "Each role assignment in both the inventory and the backup is present"
         detail += f"; {len(roles.gone)} more of the inventory are not in the backup"
@@ -405,7 +403,7 @@ def database_criteria(
     exceptions = ""
     if lost := secondaries_to_reseed(proofs):
         subject = f"Every {_PRIMARY}"
-        exceptions = f"; lost copies in a secondary: {first_names(lost)}"
+        exceptions = f"; lost copies in a secondary: {format_names(lost)}"
     online_statement = f"{subject} is online again"
     if unproved := why_not_proved(proofs):
         return _unproved_database_criteria(online_statement, *unproved)
@@ -413,13 +411,13 @@ def database_criteria(
     databases = databases_of(proofs)
     if dropped := _dropped_databases(proofs):
         online_statement = f"{subject} that the plan found is online again"
-        exceptions += f"; gone before, as two people confirm: {first_names(dropped)}"
+        exceptions += f"; gone before, as two people confirm: {format_names(dropped)}"
     if not_awaited := [str(database) for database in databases_not_awaited(proofs)]:
         online_statement += ", except those that were restoring or offline"
-        exceptions += f"; not waited for: {first_names(not_awaited)}"
+        exceptions += f"; not waited for: {format_names(not_awaited)}"
     if left_behind := [text(row.get("name")) for row in _evidence_rows(proofs, LOSSES)]:
         online_statement = f"{subject} that arrived on the new primary is Online again"
-        exceptions += f"; didn't arrive: {first_names(left_behind)}"
+        exceptions += f"; didn't arrive: {format_names(left_behind)}"
     has_revoked = any(row.get("primary_revoked") for row in _evidence_rows(proofs, "lost_copies"))
     if not databases and (not_awaited or has_revoked) and has_none:
         detail = f"no database was in service{exceptions}"
@@ -569,14 +567,8 @@ def _format_count(checked: Collection[object], passed: int, others: Sequence[str
     """Return a criterion's detail, such as `3 of 5; a, b`; `others` are those that didn't pass."""
     detail = f"{passed} of {len(checked)}"
     if others:
-        detail += f"; {first_names(others)}"
+        detail += f"; {format_names(others)}"
     return detail
-
-
-def first_names(names: Sequence[str]) -> str:
-    """Join the first five names, and say how many more there are."""
-    suffix = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    return ", ".join(names[:_MAX_NAMES]) + suffix
 
 
 # The search for consumers without a key, and what databases have lost
@@ -673,9 +665,9 @@ def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
     to_switch = [consumer for consumer in users.without_key if consumer.to_switch]
     without_key = [str(consumer) for consumer in to_switch if not consumer.is_unknown]
     if without_key:
-        return Criterion("U1", _HAVE_KEY, Holds.NO, f"without a key: {first_names(without_key)}")
+        return Criterion("U1", _HAVE_KEY, Holds.NO, f"without a key: {format_names(without_key)}")
     if to_switch:
-        names = first_names([str(consumer) for consumer in to_switch])
+        names = format_names([str(consumer) for consumer in to_switch])
         return Criterion("U1", _HAVE_KEY, Holds.NOT_SHOWN, f"not known to have a key: {names}")
     return Criterion("U1", _HAVE_KEY, Holds.YES, searched)
 
@@ -683,7 +675,7 @@ def _judge_consumers_have_key(users: UsersFacts, searched: str) -> Criterion:
 def _judge_groups_have_primary(users: UsersFacts, searched: str) -> Criterion:
     """Judge U2: every failover group has a writable primary. If so, `searched` is the detail."""
     if users.without_primary:
-        names = first_names(users.without_primary)
+        names = format_names(users.without_primary)
         return Criterion("U2", _HAVE_PRIMARY, Holds.NO, f"without a primary: {names}")
     return Criterion("U2", _HAVE_PRIMARY, Holds.YES, searched)
 

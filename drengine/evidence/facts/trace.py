@@ -644,8 +644,9 @@ def _note_requests(trace: StepTrace, record: Record) -> None:
         trace.requests.extend(notable)
         trace.reads += reads
         for exchange in objects(record.body["exchanges"]):
-            instance_id, found, _ = text(exchange.get("path")).partition("/encryptionProtector/")
-            if found:
+            path = text(exchange.get("path"))
+            instance_id, is_protector, _ = path.partition("/encryptionProtector/")
+            if is_protector:
                 trace.protector_of = instance_id
 
 

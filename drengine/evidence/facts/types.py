@@ -107,7 +107,6 @@ class FindingFacts:
     Attributes:
         unchecked_output: what a command wrote, if no check confirmed that it worked.
         is_cause: it names what kept a consumer from its key.
-        is_always_shown: no approval screen omits it, even if the operator has seen it before.
     """
 
     stage: str
@@ -118,7 +117,6 @@ class FindingFacts:
     traits: tuple[Trait, ...] = field(default=(), metadata={"stored": False})
     unchecked_output: str = field(default="", metadata={"stored": False})
     is_cause: bool = field(default=False, metadata={"stored": False})
-    is_always_shown: bool = field(default=True, metadata={"stored": False})
 
 
 @dataclass(frozen=True, slots=True)

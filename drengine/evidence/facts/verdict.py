@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from drengine.common.json_values import flag, mapping
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_names
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import TIMES, FoundLoss, TimeFacts
 from drengine.engine.state.run import RunStatus, StepStatus
@@ -483,7 +483,7 @@ def _judge_runs_finished(runs: Sequence[RunFacts], started_children: set[str]) -
     unfinished = sorted(all_runs - finished_runs)
     detail = f"{len(finished_runs)} of {len(all_runs)} runs"
     if unfinished:
-        detail += f"; not finished: {', '.join(unfinished[:5])}"
+        detail += f"; not finished: {format_names(unfinished)}"
         return Criterion("F1", statement, Holds.NO, detail)
     return Criterion("F1", statement, Holds.YES, detail)
 
@@ -520,9 +520,9 @@ def _judge_points_approved(points: Sequence[PointOfNoReturn]) -> Criterion:
     ungated = [f"{point.run} {point.step}" for point in points if not point.gates]
     detail = f"{len(points) - len(unapproved) - len(ungated)} of {len(points)}"
     if unapproved:
-        detail += f"; without approval: {', '.join(unapproved[:5])}"
+        detail += f"; without approval: {format_names(unapproved)}"
     if ungated:
-        detail += f"; the runbook has no gate right before: {', '.join(ungated[:5])}"
+        detail += f"; the runbook has no gate right before: {format_names(ungated)}"
 
     if unapproved:
         return Criterion("G1", statement, Holds.NO, detail)
@@ -604,6 +604,6 @@ def _describe_abandoned_children(runs: Sequence[RunFacts]) -> Iterator[str]:
     if abandoned:
         finished = sum(run.status == RunStatus.FINISHED for run in members)
         yield (
-            f"people excluded {len(abandoned)} of {len(members)} ({', '.join(abandoned[:5])});"
+            f"people excluded {len(abandoned)} of {len(members)} ({format_names(abandoned)});"
             f" {finished} of {len(members)} finished"
         )

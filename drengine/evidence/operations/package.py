@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import html
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from drengine.common.errors import VerificationError
 from drengine.common.files import read_bounded
+from drengine.common.text import format_duration
 from drengine.common.times import utc_ms
 from drengine.engine.journal.verify import Problem
 from drengine.engine.trust.check_approval import why_revoked
@@ -33,8 +35,10 @@ from drengine.evidence.operations.review import AddedReview, ReviewRequest, add_
 from drengine.evidence.operations.verify import IncidentCheck, missing_trust_error, read_given_trust
 from drengine.evidence.report.incident_timeline import IncidentAccount
 from drengine.evidence.report.judgement import Judgement
-from drengine.evidence.text import duration
 from drengine.host.home import Home
+
+_EARLIER_MINUTES: Final = re.compile(r">([0-9]+)m<")
+"""Whole minutes in the record of a release up to 0.9.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,8 +173,9 @@ def _find_wrong_figures(
         if statement["figures"].get(name) != value:
             yield f"{name} {value}"
     page = html.unescape(read_bounded(record, MAX_DOCUMENT_BYTES).decode())
+    page = _EARLIER_MINUTES.sub(r">\1 min<", page)
     times = (objective.actual_ms or 0 for objective in result.objectives)
-    texts = [duration(time_ms) for time_ms in times if time_ms > 0]
+    texts = [format_duration(time_ms) for time_ms in times if time_ms > 0]
     if statement["is_incident"] and is_this_build(
         statement["build"]
     ):  # others may word it differently

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from drengine.common.text import format_duration
 from drengine.common.times import MINUTE_MS
 from drengine.engine.state.notes import NoteFacts
 from drengine.estate.consumers.auto_heal import earliest_deadline_ms, earliest_start_ms
@@ -18,14 +19,13 @@ from drengine.evidence.facts.types import (
     DatabaseLook,
     EvidenceFacts,
     GateFacts,
-    KeyFacts,
     RunFacts,
     Share,
     StepFacts,
     Stretch,
 )
 from drengine.evidence.report.read_back import left_out, title_of
-from drengine.evidence.text import clock, cut, duration, utc
+from drengine.evidence.text import clock, cut, utc
 
 WIDTH: Final = 880
 LABELS: Final = 262
@@ -330,10 +330,10 @@ def _step_row(
     for point in points:
         title = f"point of no return, sent {utc(point.sent.at_ms)}"
         marks.append(ChartMark(scale.x(point.sent.at_ms), "point", title))
-    note = duration(step.spent_ms) if step.stretches else step.status
+    note = format_duration(step.spent_ms) if step.stretches else step.status
     planned: tuple[Bar, ...] = ()
     if step.expected_ms and step.began is not None:
-        note += f" of {duration(step.expected_ms)} planned"
+        note += f" of {format_duration(step.expected_ms)} planned"
         planned = (_planned_bar(step.began.at_ms, step.expected_ms, scale),)
     label = title_of(run, step)
     row = _row(label, step.kind, step.status, step.stretches, marks, note, scale, index, depth)
@@ -343,14 +343,14 @@ def _step_row(
 def _planned_bar(from_ms: int, expected_ms: int, scale: Scale) -> Bar:
     left = scale.x(from_ms)
     width = max(min(scale.x(from_ms + expected_ms), WIDTH - 1) - left, _NARROWEST)
-    return Bar(left, round(width, 2), "planned", f"planned {duration(expected_ms)}")
+    return Bar(left, round(width, 2), "planned", f"planned {format_duration(expected_ms)}")
 
 
 def _run_row(run: RunFacts, label: str, scale: Scale, index: int, depth: int) -> ChartRow:
     """Return the timeline row of a run: one bar from its start to its end or last record."""
     end = run.finished or run.last
     whole = (Stretch(Share.CHILDREN, run.created.at_ms, end.at_ms),)
-    note = duration(end.at_ms - run.created.at_ms)
+    note = format_duration(end.at_ms - run.created.at_ms)
     return _row(label, "child", run.status, whole, (), note, scale, index, depth)
 
 
@@ -413,7 +413,7 @@ def _place_note(row: ChartRow, uprights: Sequence[float]) -> ChartRow:
 def _bar(stretch: Stretch, scale: Scale) -> Bar:
     """Return the bar for a period of a step; its `share` says what the time was spent on."""
     left = scale.x(stretch.from_ms)
-    spent = duration(stretch.to_ms - stretch.from_ms)
+    spent = format_duration(stretch.to_ms - stretch.from_ms)
     title = f"{stretch.share}: {spent}, {utc(stretch.from_ms)} to {utc(stretch.to_ms)}"
     width = round(max(scale.x(stretch.to_ms) - left, _NARROWEST), 1)
     return Bar(left, width, stretch.share.name.lower(), title)
@@ -637,25 +637,18 @@ def _burn_down_lines(
     target = facts.rto.target_ms
     if target is not None and span.from_ms + target <= span.to_ms:
         yield Upright(
-            span.inside(span.from_ms + target), "target", f"RTO target {duration(target)}"
+            span.inside(span.from_ms + target), "target", f"RTO target {format_duration(target)}"
         )
     # The template draws each label one line higher than the last, because they are often close.
     if facts.rto.to_ms is not None:
         what = "service back" if facts.incident else "all done"  # no incident, no service lost
         if facts.recovery_times.waits_for:
             what = "partly back"
-        label = f"{what}, {duration(facts.rto.actual_ms)}"
+        label = f"{what}, {format_duration(facts.rto.actual_ms)}"
         yield Upright(span.inside(facts.rto.to_ms), "back", label)
     if window is not None and window[1] <= span.to_ms:
-        label = f"auto-heal deadline, {duration(window[1] - window[0])}"
+        label = f"auto-heal deadline, {format_duration(window[1] - window[0])}"
         yield Upright(span.inside(window[1]), "heal", label)
-
-
-def database_rows(facts: EvidenceFacts) -> StateChart:
-    """Return a row for each database with the states that it was seen in."""
-    databases = sorted(_looks_by_database(facts).items())
-    labelled = [(f"{instance} / {name}", looks) for (instance, name), looks in databases]
-    return _state_rows(facts, labelled)
 
 
 def database_groups(facts: EvidenceFacts) -> StateChart:
@@ -723,25 +716,3 @@ def _state_rows(
     return StateChart(
         len(rows) * _STATE_ROW_HEIGHT + 12.0, tuple(rows), max(len(labelled) - _MOST_ROWS, 0)
     )
-
-
-def key_rows(facts: EvidenceFacts) -> StateChart:
-    """Return a row for each key version: before, after, and how they compare."""
-    rows = []
-    for number, key in enumerate(facts.keys[:_MOST_ROWS]):
-        kind, verdict = _compare_key(key)
-        label = cut(f"{key.name} / {key.version[:12]}", _MAX_LABEL_LENGTH)
-        link = Stroke(LABELS + 120, 190, kind, verdict)
-        rows.append(StateRow(number * _STATE_ROW_HEIGHT + 28.0, label, (link,), key.canary, kind))
-    return StateChart(
-        len(rows) * _STATE_ROW_HEIGHT + 32.0, tuple(rows), max(len(facts.keys) - _MOST_ROWS, 0)
-    )
-
-
-def _compare_key(key: KeyFacts) -> tuple[str, str]:
-    """Return the style and the label for a recovered key version, compared with the inventory."""
-    if key.status != "present":
-        return "bad", key.status
-    if key.public_key_equal is None:
-        return "open", "no public part to compare"
-    return ("good", "same public key") if key.public_key_equal else ("bad", "another public key")

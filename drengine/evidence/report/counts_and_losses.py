@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from drengine.common.json_values import objects, texts
-from drengine.common.text import format_count
+from drengine.common.text import MOST_NAMES, format_count, format_duration
 from drengine.common.traits import Trait
 from drengine.engine.state.run import StepStatus as S
 from drengine.estate.access.restored_instances import name_of
@@ -52,7 +52,7 @@ from drengine.evidence.report.read_back import (
     verification_message,
     work_of,
 )
-from drengine.evidence.text import MOST_NAMES, cut, duration, join_names, minute
+from drengine.evidence.text import cut, join_names, minute
 from drengine.runbook.types.catalogue import COMMANDS
 
 _INSTANCE: Final = "microsoft.sql/managedinstances"
@@ -244,13 +244,12 @@ def incident_losses(
 def without_restored(facts: EvidenceFacts, restores: Sequence[FinishedRestore]) -> EvidenceFacts:
     """Return a run's facts without the databases that it left behind, and were geo-restored."""
     new_primaries = {moved.from_instance.lower(): moved.to_instance for moved in facts.failovers}
-    restored = {
-        f"{instance}/{database}".lower()
-        for restore in restores
-        for source in [name_of(restore.source).lower()]
-        for instance in (source, new_primaries.get(source))
-        for database in restore.databases
-    }
+    restored: set[str] = set()
+    for restore in restores:
+        source = name_of(restore.source).lower()
+        # After a failover, the loss is recorded under the name of the new primary.
+        for instance in (source, new_primaries.get(source, source)):
+            restored.update(f"{instance}/{database}".lower() for database in restore.databases)
     losses = tuple(
         loss
         for loss in facts.losses
@@ -729,5 +728,5 @@ def recovered_sentence(facts: EvidenceFacts) -> str:
     if rto.to_ms is None or rto.actual_ms is None or rto.actual_ms < 0:
         return f"{recovered} in run {facts.run}."
     since = rto.from_what.partition(",")[0]
-    after = f"{duration(rto.actual_ms)} after {since}"
+    after = f"{format_duration(rto.actual_ms)} after {since}"
     return f"{recovered} on {minute(rto.to_ms)}, {after} (run {facts.run})."

@@ -13,13 +13,12 @@ from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from drengine.common.canonical_json import JsonObject
-from drengine.common.text import visible
+from drengine.common.text import format_duration, visible
 from drengine.common.times import utc_text
 from drengine.estate.recovery.outcome import Holds, Reached
 from drengine.evidence.controls import Support, supports_of
 from drengine.evidence.facts.corrective_actions import FollowUp, follow_up_of
 from drengine.evidence.facts.types import Criterion, EvidenceFacts, ObjectiveFacts
-from drengine.evidence.text import duration
 
 OSCAL_VERSION: Final = "1.1.3"
 _NAMESPACE: Final = "urn:drengine:oscal"
@@ -140,9 +139,10 @@ def _objective_observation(facts: EvidenceFacts, objective: ObjectiveFacts) -> d
 def _result_text(objective: ObjectiveFacts) -> str:
     """Return how an objective was reached, with target and measurement, or why it is not shown."""
     if objective.target_ms is None:
-        return f"{objective.reached}: {duration(objective.actual_ms)}"
+        return f"{objective.reached}: {format_duration(objective.actual_ms)}"
     measured = (
-        objective.why or f"{duration(objective.actual_ms)} of {duration(objective.target_ms)}"
+        objective.why
+        or f"{format_duration(objective.actual_ms)} of {format_duration(objective.target_ms)}"
     )
     return f"{objective.reached}: {measured}{', simulated' if objective.is_simulated else ''}"
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, NamedTuple
 
+from drengine.common.text import format_duration
 from drengine.common.times import DAY_MS, HOUR_MS, MINUTE_MS, instant_ms
 from drengine.engine.state.notes import FoundLoss
 from drengine.engine.state.run import StepStatus
@@ -30,7 +31,7 @@ from drengine.evidence.report.times import (
     format_backup_age,
     rows_beside_times,
 )
-from drengine.evidence.text import duration, utc
+from drengine.evidence.text import utc
 from drengine.runbook.types.catalogue import READ_ACCESS
 
 _PART_NAMES: Final = {
@@ -187,8 +188,8 @@ class IncidentAccount:
 
     def _describe_parts(self) -> str:
         rounded_ms = round_parts(self.parts_ms)
-        parts = (f"{duration(ms)} {_PART_NAMES[name]}" for name, ms in rounded_ms.items())
-        total = duration(sum(rounded_ms.values()))
+        parts = (f"{format_duration(ms)} {_PART_NAMES[name]}" for name, ms in rounded_ms.items())
+        total = format_duration(sum(rounded_ms.values()))
         return f"{total} until {self.end_event}: {', '.join(parts)}."
 
     def to_json(self) -> dict[str, Any]:
@@ -319,7 +320,8 @@ def _describe_objective(objective: ObjectiveFacts) -> str:
     """Return a sentence on the target and whether it was met, after a space; empty without one."""
     if objective.target_ms is None:
         return ""
-    return f" {objective.label.capitalize()} {duration(objective.target_ms)}: {objective.reached}."
+    target = format_duration(objective.target_ms)
+    return f" {objective.label.capitalize()} {target}: {objective.reached}."
 
 
 def _as_sentence(text: str) -> str:

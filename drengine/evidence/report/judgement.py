@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from drengine.common.json_values import texts
-from drengine.common.text import format_names, one_line
+from drengine.common.text import format_duration, format_names, one_line
 from drengine.engine.state.tasks import LISTENER, JobKind, ManualTask
 from drengine.estate.access.left_out import EXCLUDE
 from drengine.estate.differences.known_versions import describe_versions
@@ -51,8 +51,8 @@ from drengine.evidence.report.incident_timeline import summarize_incident
 from drengine.evidence.report.lost_region import describe_lost_region
 from drengine.evidence.report.read_back import consumers_of, work_of
 from drengine.evidence.report.resource_rows import list_resource_rows
-from drengine.evidence.report.times import describe_downtime, has_met_window
-from drengine.evidence.text import duration, utc
+from drengine.evidence.report.times import describe_downtime, has_met_window, with_geo_restores
+from drengine.evidence.text import utc
 
 _MOST_ITEMS: Final = 2
 _BEST_HEALTH: Final = {
@@ -234,7 +234,7 @@ def judge(runs: Sequence[EvidenceFacts], standing: Standing) -> Judgement:
         databases=databases if databases.total and recovery.status == "finished" else None,
         rows=list_resource_rows(recovery, comparison),
         losses=losses,
-        downtime=downtime,
+        downtime=with_geo_restores(downtime, runs),
         remarks=[(label, one_line(text)) for label, text in remarks],
         is_repaired=is_repaired,
         has_lost_nothing=is_without_loss,
@@ -303,7 +303,7 @@ def _list_remarks(
         )
         yield "Time", two_outages
     if late_ms:
-        yield "Time", f"RTO missed: the last consumer was back after {duration(late_ms)}."
+        yield "Time", f"RTO missed: the last consumer was back after {format_duration(late_ms)}."
     elif recovery.rto.reached is Reached.MET and not recovery.inputs.get("incident_at"):
         yield "Unchecked", "The RTO was met by this run alone; any outage before it isn't counted."
     lacks_comparison = standing.comparison and not standing.is_compared

@@ -7,7 +7,6 @@ the report again and compares. No other module imports `jinja2`.
 from __future__ import annotations
 
 import gc
-import json
 import re
 import textwrap
 from collections.abc import Mapping, Sequence
@@ -20,14 +19,14 @@ from jinja2.runtime import Context
 from markupsafe import Markup
 
 import drengine
-from drengine.common.canonical_json import JsonObject, digest, plain
+from drengine.common.canonical_json import JsonObject, digest
 from drengine.common.earlier_wordings import without_output
 from drengine.common.installation import build_name, template_folder
 from drengine.common.shell import line_for_lab, text_for_lab
-from drengine.common.text import visible
+from drengine.common.text import format_duration, visible
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.consumers.database_status import is_online
-from drengine.estate.recovery.outcome import Holds, Reached, Verdict, qualify_verdict
+from drengine.estate.recovery.outcome import Holds, Reached
 from drengine.estate.recovery.read_tasks import find_task
 from drengine.evidence import text as words
 from drengine.evidence.controls import supports_of
@@ -37,20 +36,14 @@ from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.facts.types import CLOCK_LIMIT_MS, EvidenceFacts, ObjectiveFacts
 from drengine.evidence.report import appearance
 from drengine.evidence.report.charts import (
-    LABELS,
     ROW,
     TOP,
     WIDTH,
     burn_down,
     chart_of,
     database_groups,
-    database_rows,
-    key_rows,
 )
-from drengine.evidence.report.counts_and_losses import (
-    count_databases,
-    format_verdict,
-)
+from drengine.evidence.report.counts_and_losses import format_verdict
 from drengine.evidence.report.deviations import happenings_of, uncounted_remarks
 from drengine.evidence.report.exports import junit_of, oscal_of
 from drengine.evidence.report.incident_timeline import describe_scenario
@@ -223,19 +216,14 @@ def _render(
         time_rows=[*describe_times_back(times).items(), *rows_beside_times(times)],
         detection=find_detection([facts]).text,
         burn=burn_down(facts),
-        key_rows=key_rows(facts),
-        state_rows=database_rows(facts),
         state_groups=database_groups(facts),
         summary=summary_of(facts, follow_up.since),
-        reservation=protection.reservation,
         protection=protection,
-        database_count=count_databases(facts),
         recovers=recovers(facts),
         results=() if recovers(facts) else results_of(facts),
         consumers=consumers_of(facts),
         work=tasks,
         not_proved=not_proved(facts),
-        sends=facts.sends,
         irreversible=irreversible_requests(facts),
         left_out=words.join_names(excluded) if excluded else "",
         inaccessible=inaccessible_databases(facts),
@@ -275,12 +263,11 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         short_ids=_shorten_resource_ids,
         utc=words.utc,
         clock=words.clock,
-        duration=words.duration,
+        duration=format_duration,
         duration_at_most=words.duration_at_most,
         short=words.short,
         size=words.size,
         join_names=words.join_names,
-        pretty=_pretty_json,
         md=_escape_markdown,
         without_command=_without_command,
         without_output=without_output,
@@ -288,7 +275,6 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
         undo_command=_undo_command,
         with_lab_prefix=_with_lab_prefix,
         instructions_file=_instructions_file,
-        qualify_verdict=qualify_verdict,
         format_verdict=format_verdict,
         gauge=appearance.gauge_of,
         shown_findings=appearance.shown_findings,
@@ -303,9 +289,7 @@ def _environment(*, is_html: bool) -> jinja2.Environment:
     environment.globals.update(
         most_rows=_MOST_ROWS, most_runs=_MOST_RUNS, clock_limit=CLOCK_LIMIT_MS
     )
-    environment.globals.update(
-        WIDTH=WIDTH, LABELS=LABELS, ROW=ROW, TOP=TOP, Holds=Holds, Reached=Reached, Verdict=Verdict
-    )
+    environment.globals.update(WIDTH=WIDTH, ROW=ROW, TOP=TOP, Holds=Holds, Reached=Reached)
     return environment
 
 
@@ -366,10 +350,6 @@ def _make_visible(value: Any) -> Any:
     if isinstance(value, str) and not isinstance(value, Markup):
         return visible(value)
     return value
-
-
-def _pretty_json(value: object) -> str:
-    return json.dumps(plain(value), indent=2, sort_keys=True, ensure_ascii=False)
 
 
 def numbers_of(facts: EvidenceFacts, version: str) -> dict[str, str]:

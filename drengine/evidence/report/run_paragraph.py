@@ -11,7 +11,7 @@ from typing import Final
 
 from drengine.common.earlier_wordings import without_output
 from drengine.common.json_values import mapping, text
-from drengine.common.text import format_count
+from drengine.common.text import format_count, format_duration
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import DAILY_CHECK
 from drengine.engine.state.run import PROVED_BY_USE
@@ -49,7 +49,7 @@ from drengine.evidence.report.read_back import (
     verification_message,
 )
 from drengine.evidence.report.times import format_backup_age
-from drengine.evidence.text import cut, duration, join_names, minute
+from drengine.evidence.text import cut, join_names, minute
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
 _FINISHED: Final = (Verdict.FINISHED, Verdict.FINISHED_LATE)
@@ -249,7 +249,7 @@ def _tabletop_sentences(facts: EvidenceFacts) -> Iterator[str]:
         return
     yield f"People talked through: {facts.title}. Nothing was sent, recovered or measured."
     if facts.finished is not None:
-        yield f"It took {duration(facts.finished.at_ms - facts.created.at_ms)}."
+        yield f"It took {format_duration(facts.finished.at_ms - facts.created.at_ms)}."
 
 
 def _approval_sentences(facts: EvidenceFacts) -> Iterator[str]:
@@ -465,7 +465,7 @@ def describe_service(facts: EvidenceFacts) -> str:
     is_time_assumed = facts.incident is not None and not facts.incident.is_named
     start = "the plan was made" if is_time_assumed and is_undecided else rto.from_what
     on = "on" if facts.recovery_times.service_back_earliest_ms is None else "no later than"
-    when = f"{on} {minute(rto.to_ms)}, {duration(rto.actual_ms)} after {start}"
+    when = f"{on} {minute(rto.to_ms)}, {format_duration(rto.actual_ms)} after {start}"
     return f"{event} {when}{_objective_clause(rto)}."
 
 
@@ -474,13 +474,13 @@ def _objective_clause(objective: ObjectiveFacts) -> str:
     target, actual = objective.target_ms, objective.actual_ms
     if target is None or actual is None:
         return ""
-    goal = f"the {objective.label} of {duration(target)}"
+    goal = f"the {objective.label} of {format_duration(target)}"
     if objective.reached is Reached.NOT_KNOWN:
         return f"; whether that met {goal} is not known"
     if objective.reached is Reached.NOT_YET:
         return f"; {goal} is not met until every consumer has its key"
     if objective.reached is Reached.MISSED:
-        return f", {duration(actual - target)} more than {goal}"
+        return f", {format_duration(actual - target)} more than {goal}"
     return f", within {goal}"
 
 
@@ -490,7 +490,7 @@ def _backup_sentences(facts: EvidenceFacts) -> Iterator[str]:
     if rpo.actual_ms is None:
         return
     if rpo.actual_ms < 0:
-        later = duration(-rpo.actual_ms)
+        later = format_duration(-rpo.actual_ms)
         yield f"The backup of the HSM's keys was taken {later} after the incident."
     else:
         age = format_backup_age(facts, rpo.actual_ms)
@@ -503,7 +503,7 @@ def _takeover_sentences(facts: EvidenceFacts) -> Iterator[str]:
     if taken_ms is not None and facts.incident is not None:
         age_ms = facts.incident.at_ms - taken_ms
         reference = "the incident" if facts.incident.is_named else "the plan"
-        when = f"{duration(abs(age_ms))} {'before' if age_ms >= 0 else 'after'} {reference}"
+        when = f"{format_duration(abs(age_ms))} {'before' if age_ms >= 0 else 'after'} {reference}"
         yield f"The standby's keys are those of {minute(taken_ms)}, {when}."
     if facts.databases:
         if message := verification_message(facts, "sql.lost_settings"):

@@ -6,11 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from drengine.common.json_values import text
+from drengine.common.text import MOST_NAMES
 from drengine.estate.consumers.kinds import KINDS, MANAGED_INSTANCE
 from drengine.evidence.facts.changes import HSM, VAULT, list_changed_resources
 from drengine.evidence.facts.types import EvidenceFacts, ResourceFacts
 from drengine.evidence.report.read_back import left_out
-from drengine.evidence.text import MOST_NAMES, join_names
+from drengine.evidence.text import join_names
 
 _FAILOVER_GROUP: Final = "microsoft.sql/instancefailovergroups"
 _NOUNS: Final = {

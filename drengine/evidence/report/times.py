@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from drengine.common.text import format_duration
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import BY_ASSUMED_PROBE, BY_PROBE, BY_RECOVER, TIMES
 from drengine.engine.state.run import StepStatus
@@ -20,7 +21,7 @@ from drengine.evidence.outside_text import describe_outside_work
 from drengine.evidence.report.charts import heal_window
 from drengine.evidence.report.counts_and_losses import missed_auto_heal
 from drengine.evidence.report.read_back import inaccessible_databases, left_out, replaces_primary
-from drengine.evidence.text import duration, duration_at_most, join_names, utc
+from drengine.evidence.text import duration_at_most, join_names, utc
 
 KEYS_BACK: Final = "Keys back"
 SERVICE_BACK: Final = "Service back"
@@ -73,7 +74,7 @@ def describe_times_back(times: RecoveryTimes, *, with_dates: bool = False) -> di
             texts[label] = _describe_interval(times, earliest_ms, at_ms)
         else:
             date = f", at {utc(at_ms)}" if with_dates else ""
-            texts[label] = f"{after} {duration(at_ms - times.start_ms)}{date}"
+            texts[label] = f"{after} {format_duration(at_ms - times.start_ms)}{date}"
     if times.waits_for:
         texts[SERVICE_BACK] = f"not confirmed for {join_names(times.waits_for)}"
     elif times.written_off and SERVICE_BACK in texts:
@@ -91,11 +92,10 @@ def _describe_late_keys(times: RecoveryTimes, back_ms: int, deadline_ms: int, de
     """Return the sentence for keys that were first seen back after the deadline."""
     earliest_ms = times.keys_back_earliest_ms
     if earliest_ms is None:
-        return f"The keys were back {duration(back_ms - deadline_ms)} after {deadline}."
+        return f"The keys were back {format_duration(back_ms - deadline_ms)} after {deadline}."
     if earliest_ms > deadline_ms:
-        return (
-            f"The keys were back at least {duration(earliest_ms - deadline_ms)} after {deadline}."
-        )
+        delay = format_duration(earliest_ms - deadline_ms)
+        return f"The keys were back at least {delay} after {deadline}."
     when = _describe_interval(times, earliest_ms, back_ms)
     return f"The keys were back {when}; it is unknown whether that was before {deadline}."
 
@@ -114,13 +114,13 @@ def _describe_outage(outage: ListenerOutage) -> str:
     start = f"{outage.group}, from {utc(outage.from_ms)}"
     if outage.length_ms is None:
         return f"{start}; no end is recorded"
-    return f"{start} for {duration(outage.length_ms)}"
+    return f"{start} for {format_duration(outage.length_ms)}"
 
 
 def format_backup_age(recovery: EvidenceFacts, age_ms: int) -> str:
     """Return the backup's age at the incident, as an upper bound if that may have begun earlier."""
     is_upper_bound = recovery.incident is not None and recovery.incident.is_latest
-    return f"at most {duration(age_ms)}" if is_upper_bound else duration(age_ms)
+    return f"at most {format_duration(age_ms)}" if is_upper_bound else format_duration(age_ms)
 
 
 def describe_auto_heal(recovery: EvidenceFacts, times: RecoveryTimes) -> str:
@@ -136,7 +136,7 @@ def describe_auto_heal(recovery: EvidenceFacts, times: RecoveryTimes) -> str:
     sentences = ["No time is recorded at which a database became inaccessible."]
     if down_ms is not None:
         is_after_start = times.is_start_known and down_ms >= times.start_ms
-        after = f"after {duration(down_ms - times.start_ms)}, " if is_after_start else ""
+        after = f"after {format_duration(down_ms - times.start_ms)}, " if is_after_start else ""
         sentences = [f"The first database became inaccessible {after}at {utc(down_ms)}."]
 
     deadline = f"the earliest deadline, {utc(deadline_ms)}"
@@ -148,13 +148,21 @@ def describe_auto_heal(recovery: EvidenceFacts, times: RecoveryTimes) -> str:
     elif not _is_outage_dated(recovery, times):
         sentences.append("The start is unknown, so the deadline is unknown, too.")
     elif not missed_auto_heal(recovery):
-        margin = duration(deadline_ms - back_ms)
+        margin = format_duration(deadline_ms - back_ms)
         if times.keys_back_earliest_ms is not None:
             margin = f"at least {margin}"
         sentences.append(f"The keys were back inside the window, {margin} before {deadline}.")
     if missed_auto_heal(recovery):
         sentences.append("The recovery reported that the window was missed.")
     return " ".join(sentences)
+
+
+def with_geo_restores(downtime: str, runs: Sequence[EvidenceFacts]) -> str:
+    """Add when the geo-restored databases were back, because the recovery's own time omits them."""
+    ends_ms = [(run.finished or run.last).at_ms for run in runs[1:] if run.geo_restore]
+    if not (downtime and ends_ms):
+        return downtime
+    return f"Geo-restored databases were down until {utc(max(ends_ms))}. The others: {downtime}"
 
 
 def describe_downtime(recovery: EvidenceFacts) -> str:

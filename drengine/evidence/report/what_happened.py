@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from drengine.common.json_values import count, mapping, objects, text
+from drengine.common.text import format_duration
 from drengine.common.times import instant_ms
 from drengine.engine.state.notes import FoundLoss, LossCause
 from drengine.estate.recovery.outcome import Verdict
@@ -29,7 +30,7 @@ from drengine.evidence.report.run_paragraph import (
     find_diagnosis,
 )
 from drengine.evidence.report.scope import find_scope
-from drengine.evidence.text import duration, duration_at_most, join_names, minute, second
+from drengine.evidence.text import duration_at_most, join_names, minute, second
 from drengine.runbook.types.catalogue import READ_ACCESS
 
 _RECOVERED: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
@@ -114,7 +115,7 @@ def _describe_service(account: IncidentAccount) -> str:
         return still_down
     if account.times.is_start_known or back_ms is None:
         return describe_service(facts)
-    least = duration(back_ms - account.began_by_ms)
+    least = format_duration(back_ms - account.began_by_ms)
     return (
         f"Service was confirmed on {minute(back_ms)}, at least {least} after the outage began; its"
         " exact start is unknown."
@@ -140,7 +141,7 @@ def describe_planned_changes(facts: EvidenceFacts) -> list[str]:
     if changes and is_watched and facts.databases and facts.verdict is Verdict.FINISHED:
         after = "After each failover" if watches[1:] else "Afterwards"
         names = join_names(sorted({database.name for database in facts.databases}))
-        watched = f" at the end of a watch of {duration(soak_ms)}" if soak_ms else ""
+        watched = f" at the end of a watch of {format_duration(soak_ms)}" if soak_ms else ""
         changes.append(f"{after}, the databases ({names}) were online{watched}.")
     return changes
 

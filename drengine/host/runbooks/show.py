@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from drengine.actions.registry import REGISTRY
-from drengine.common.text import format_count, one_line
+from drengine.common.text import format_count, format_duration, one_line
 from drengine.host.runbooks.library import Library, catalogue, find_document
 from drengine.host.runbooks.overview import path_id
 from drengine.runbook.case import Case, choose_case
 from drengine.runbook.describe import DescribedStep, Description, describe
-from drengine.runbook.durations import format_duration
 from drengine.runbook.expressions.evaluate import references_in
 from drengine.runbook.loading.check_whole import Load, check_children
 from drengine.runbook.types.runbook import Runbook

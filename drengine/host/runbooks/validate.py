@@ -105,10 +105,13 @@ def find_value_errors(runbook: Runbook, library: Library) -> list[RunbookError]:
     callers = find_shipped_callers(runbook.origin, library)
     bad_references = find_bad_references(runbook, catalogue(), find_child, callers)
     type_problems = find_type_problems(runbook, catalogue(), find_child, callers)
-    return [
-        *(bad.to_error() for bad in bad_references),
-        *(error_at(_locate(found), found.problem, found.hint) for found in type_problems),
-    ]
+    reference_errors = [bad.to_error() for bad in bad_references]
+    type_errors = [_to_error(problem) for problem in type_problems]
+    return reference_errors + type_errors
+
+
+def _to_error(problem: TypeProblem) -> RunbookError:
+    return error_at(_locate(problem), problem.problem, problem.hint)
 
 
 def _locate(problem: TypeProblem) -> Position | None:

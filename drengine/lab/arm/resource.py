@@ -18,13 +18,14 @@ from drengine.lab.arm import extensions
 from drengine.lab.azure_regions import NAMED_REGIONS, region_key
 from drengine.lab.hsm import keystore, network, operations, roles, state
 from drengine.lab.http_messages import LabFault
+from drengine.lab.spec import STORE_NAME
 from drengine.lab.store import Tx
 
 HSM: Final = "arm.hsm"
 DELETED: Final = "arm.hsm.deleted"
 EXPIRE: Final = "arm.hsm.expire"
 PROVIDER: Final = "Microsoft.KeyVault/managedHSMs"
-NAME: Final = re.compile(r"[a-zA-Z][-a-zA-Z0-9]{1,22}[a-zA-Z0-9]")
+NAME: Final = re.compile(STORE_NAME)
 DAY_MS: Final = 86_400_000
 DEFAULT_RETENTION_DAYS: Final = 90
 RETENTION_DAYS: Final = range(7, 91)

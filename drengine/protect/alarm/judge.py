@@ -248,7 +248,7 @@ def name_incident(outage: TenantOutage) -> str:
 
 
 def _name_earlier_causes(log: IncidentLog, seen: Mapping[str, Collection[Harm]]) -> IncidentLog:
-    """Take what a scan shows for what 0.8.0 has reported, unless that may hide a worsening."""
+    """Replace each unrecorded cause with what a scan shows, unless that may hide a worsening."""
     incidents = {**log.incidents}
     for name, incident in log.open.items():
         harms = {*incident.harms}

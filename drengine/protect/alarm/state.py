@@ -15,7 +15,7 @@ from drengine.protect.incidents import UNREAD, AlarmIncident, Harm, IncidentLog
 from drengine.protect.probe.state import ProbeStatus, RunStamp
 
 UNRECORDED_CAUSE: Final = "?"
-"""Stands for the cause that 0.8.0 has reported, which its state doesn't name."""
+"""Stands for a reported cause that a converted state doesn't name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ class AlarmState:
         stores: a host name -> where that HSM or vault was last seen.
         deadlines_ms: the name of an open incident -> its earliest auto-heal deadline.
         acceptances: each id of `--ignore` that has been applied -> the harms that it still accepts.
-        accepted: the consumers whose outage 0.8.0 has accepted, until they are read again.
+        accepted: the consumers that a converted state has accepted, until they are read again.
         lost_primaries: the instances that were the silent primary of an outage, until then, too.
         scopes_ms: when the encryption scopes of all storage accounts were last listed.
         read_ms: when the last scan began that has read anything.
@@ -120,7 +120,7 @@ class AlarmState:
 
 @dataclass(frozen=True, slots=True)
 class _EarlierReports:
-    """How 0.8.0 stored its open alarms: by store or group, and without their causes."""
+    """The earlier format of the open alarms: by store or group, and without their causes."""
 
     reported: dict[str, dict[str, OutageKind]]
     unknown: tuple[str, ...] = ()

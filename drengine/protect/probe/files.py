@@ -18,12 +18,12 @@ from drengine.common.canonical_json import as_record, digest
 from drengine.common.files import write_whole
 from drengine.common.system import FOLDER_MODE, try_lock
 from drengine.common.times import is_same_time
-from drengine.estate.access.watch_memory import parse_known
 from drengine.estate.inventory import Inventory
 from drengine.host.home import Home
 from drengine.kit.options import KitOptions
 from drengine.protect.incidents import IncidentLog
 from drengine.protect.probe.accepted import Accepted
+from drengine.protect.probe.earlier_states import convert_state
 from drengine.protect.probe.state import ProbeState, RunStamp
 
 _STALE_SECONDS: Final = 15 * 60
@@ -118,9 +118,10 @@ def load(path: Path, kind: type[_Stored]) -> _Stored | None:
         for name, record in (("log", IncidentLog), ("stamp", RunStamp)):
             if name in members:
                 members[name] = as_record(members[name], record)
-        if kind is ProbeState:
-            members["known"] = parse_known(document)
-        return kind(**members)
+        stored = kind(**members)
+        if isinstance(stored, ProbeState):
+            return convert_state(stored, document)
+        return stored
     return None
 
 

@@ -14,7 +14,6 @@ from drengine.estate.access.watch_memory import limit_to_present
 from drengine.estate.consumers.two_copies import TWO_COPIES
 from drengine.protect.incidents import (
     UNREAD,
-    AlarmIncident,
     Harm,
     IncidentLog,
     IncidentReading,
@@ -54,7 +53,7 @@ def judge_reading(
     reading = replace(reading, predecessor=reading.predecessor or predecessor)
     state = _judge_doubts(_judge_keys(before, reading), reading)
 
-    losses = _list_harms(state)
+    losses = list_harms(state)
     # A loss that this probe hasn't seen again lasts, but is no news.
     seen = {
         name: harms
@@ -78,11 +77,11 @@ def judge_reading(
 
     is_conclusive = not (reading.failures or reading.unread_consumers)
     log, notices = update_log(
-        _read_log(before, state),
+        _with_later_details(before, state),
         IncidentReading(reading.at_ms, seen, may_last, is_conclusive, unsent),
     )
     is_accepted = not set(list_statements(reading.accepted)) <= set(before.accepted)
-    state = replace(state, log=log, is_unknown_reported=False)
+    state = replace(state, log=log)
     if UNREAD not in log.open:
         state = replace(state, forgotten=())
     return ProbeResult(reading, state, tuple(notices), is_accepted, before.forgotten)
@@ -99,7 +98,7 @@ def _limit_to_present(state: ProbeState, now_ms: int) -> ProbeState:
     )
 
 
-def _list_harms(state: ProbeState) -> dict[str, set[Harm]]:
+def list_harms(state: ProbeState) -> dict[str, set[Harm]]:
     """Return the harms of the lasting losses, by the name of their incident."""
     harms: dict[str, set[Harm]] = {}
     for loss in state.reported:
@@ -131,30 +130,19 @@ def _list_unknown(state: ProbeState, reading: ProbeReading) -> dict[str, set[Har
     return seen
 
 
-def _read_log(before: ProbeState, after: ProbeState) -> IncidentLog:
-    """Return the log of a state. Up to 0.8.0, only its losses and flags show the open incidents."""
-    # What an earlier probe couldn't know of a loss that it has reported is no news.
+def _with_later_details(before: ProbeState, after: ProbeState) -> IncidentLog:
+    """Return the log with what an earlier probe couldn't know of its losses, which is no news."""
     reported = replace(
         before,
         users=after.users | before.users,
         key_causes=after.key_causes | before.key_causes,
         deleted_ms=before.deleted_ms or after.deleted_ms,
     )
-    harms, log = _list_harms(reported), before.log
-    if not log.incidents:
-        hsm = before.hsm or after.hsm
-        if before.doubts:
-            harms[f"hsm/{hsm}/{DOUBT}"] = {Harm(hsm, cause) for cause in before.doubts}
-        if before.is_outage_reported:
-            harms[f"hsm/{hsm}/{SILENCE}"] = {Harm(hsm)}
-        elif before.is_unknown_reported and not before.doubts:
-            harms[UNREAD] = {Harm("")}
-    earlier = AlarmIncident(opened_ms=before.noticed_ms or 0)
-    incidents = {
-        name: replace(log.incidents.get(name, earlier), harms=tuple(sorted(own)))
-        for name, own in harms.items()
-    }
-    return replace(log, incidents=log.incidents | incidents)
+    incidents = dict(before.log.incidents)
+    for name, harms in list_harms(reported).items():
+        if name in incidents:
+            incidents[name] = replace(incidents[name], harms=tuple(sorted(harms)))
+    return replace(before.log, incidents=incidents)
 
 
 def _judge_doubts(state: ProbeState, reading: ProbeReading) -> ProbeState:
@@ -207,13 +195,13 @@ def _judge_keys(before: ProbeState, reading: ProbeReading) -> ProbeState:
 def _list_reported(state: ProbeState, reading: ProbeReading) -> dict[str, int | None]:
     """Return each reported loss with its earliest possible start.
 
-    0.4.0 stored `HSM/KEY`, which counts for the versions of that key that are lost now.
+    A loss that names only a key stands for the versions of that key that are lost now.
     """
     starts_ms: dict[str, int | None] = {}
     losses = reading.losses
     for loss in state.reported:
         versions = [lost for lost in losses if "/" in loss and lost.startswith(f"{loss}/")]
-        starts_ms |= dict.fromkeys(versions or [loss], state.starts_ms.get(loss, state.lost_ms))
+        starts_ms |= dict.fromkeys(versions or [loss], state.starts_ms.get(loss))
     return starts_ms
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from drengine.common.azure_ids import part_of_id
 from drengine.common.shell import command
-from drengine.common.text import format_count, format_names, spell_ms
+from drengine.common.text import format_count, format_duration, format_names
 from drengine.common.times import MINUTE_MS, utc_seconds
 from drengine.estate.access.watch_memory import STATE, advise_on_forgetting, describe_forgotten
 from drengine.estate.consumers.auto_heal import earliest_deadline_ms
@@ -58,7 +58,7 @@ def describe_duration(notice: IncidentNotice) -> str:
     incident = notice.incident
     if not incident.opened_ms:
         return ""
-    return f", {spell_ms(incident.sent_ms - incident.opened_ms)} after the alarm"
+    return f", {format_duration(max(incident.sent_ms - incident.opened_ms, 0))} after the alarm"
 
 
 def describe_copies(

@@ -190,7 +190,7 @@ class ProbeReading:
             histories = self.histories
             return histories is not None and not histories.get(version, {}).get("lacks_key")
         key, _, _ = version.partition("/")
-        # A state of 0.4.0 names only the key.
+        # A converted state may name only the key.
         if any(version in (name, name.partition("/")[0]) for name in self.undecided_keys):
             return False
         if not self.failures:
@@ -207,15 +207,14 @@ class ProbeState:
         reported: the `ProbeReading.losses` that were reported, and aren't known to have ended;
             the newest first, so that a shortened message has them.
         lost_ms: the earliest time at which the oldest of these may have begun; None if unknown.
-        starts_ms: that time for each of them. A state of 0.4.0 has only `lost_ms`.
-        users: the consumers of each lost version. A state of 0.4.0 has none.
-        key_causes: why each is lost. A state of 0.8.0 has none.
+        starts_ms: that time for each of them.
+        users: the consumers of each lost version.
+        key_causes: why each is lost.
         noticed_hsm, noticed_ms: the HSM of the first report of these or of an outage, and when it
             was made; empty and None once the keys are usable.
         seen_lost_ms, deleted_ms: when the HSM itself was last seen lost, and its last deletion.
         unknown_count: how many results in a row were unknown.
         outage_count: how many of the last ones were so because the HSM or its keys were unread.
-        is_unknown_reported: whether the last message of 0.8.0 said that the state is unknown.
         is_outage_reported: whether a message said that the HSM can't be read, and it still can't.
         hsm: the HSM that the last probe read, in lower case.
         complete_ms: when its last complete reading began; None if there was none.
@@ -243,7 +242,6 @@ class ProbeState:
     deleted_ms: int | None = None
     unknown_count: int = 0
     outage_count: int = 0
-    is_unknown_reported: bool = False
     is_outage_reported: bool = False
     hsm: str = ""
     complete_ms: int | None = None
@@ -280,7 +278,7 @@ class ProbeState:
 
     def is_routine(self, reading: ProbeReading) -> bool:
         """Return whether all is well and unchanged, so that there is nothing to send."""
-        is_open = self.log.open or self.reported or self.is_unknown_reported
+        is_open = self.log.open or self.reported
         has_news = is_open or self.doubts or self.may_have_unsent or reading.online_twice
         if not all(reading.backups.is_held.values()):
             return False  # the kit may have a newer inventory

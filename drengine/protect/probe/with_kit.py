@@ -137,7 +137,7 @@ def _drop_outdated(home: Home, incident: str, *, with_unnamed: bool) -> list[str
     A retry could arrive after a newer message, and would then be taken for the present state.
 
     Parameters:
-        with_unnamed: also the alarms that 0.8.0 has queued. Its all-clears are always removed.
+        with_unnamed: also the alarms that name no incident. Such all-clears are always removed.
     """
     outdated = []
     for entry in _list_unsent(home):

@@ -163,14 +163,16 @@ def _find_link_cause(reading: AccessReading, chain: AccessChain, link: Link) -> 
 def _unread_link(store: KeyStoreReading, chain: AccessChain, link: Link) -> ScanFinding:
     consumer, what = chain.consumer, "state" if link is Link.KEY_STORE else link.value
     advice, line = "Check it in Azure, or get the role Reader on what couldn't be read.", ""
+    option = "--vault" if store.in_use.vault else "--hsm"
     if chain.access.validation is not None:
         advice = "The key validation didn't decide that. Check the link in Azure, or scan again."
     elif consumer.type == MANAGED_INSTANCE:
         advice = "A key validation decides that. It needs SQL Managed Instance Contributor."
-        option = "--vault" if store.in_use.vault else "--hsm"
         line = command("drengine scan --validate {} {}", option, store.name)
     elif link is Link.ROLE and not (chain.access.unread or _has_unread_roles(store.in_use)):
         advice = "Check in Entra ID whether a group with access has its identity as a member."
+        advice += " If it is down, this shows how to restore its access:"
+        line = command("drengine recover {} {}", option, store.name)
     subject = f"the {kind_of(consumer.type).singular} {consumer.name}"
     if link is Link.KEY_STORE:
         subject, path = store.name, store.name

@@ -91,11 +91,21 @@ class IncidentPage:
         """For how long the recovered databases were inaccessible at most; None if unknown."""
         if not (self.judgement.downtime and self.runs[0].database_looks):
             return None
+        if self.has_geo_restore:
+            is_start_known = self.runs[0].recovery_times.is_start_known
+            return self.judgement.with_geo_restore_ms if is_start_known else None
         return measure_whole_downtime_ms(self.runs[0])
+
+    @property
+    def has_geo_restore(self) -> bool:
+        """Whether a run after the recovery has geo-restored databases."""
+        return any(run.geo_restore for run in self.runs[1:])
 
     @property
     def is_downtime_without_primary(self) -> bool:
         """Whether `downtime_ms` is the time until a failover, and not the time without a key."""
+        if self.has_geo_restore:
+            return False
         return self.downtime_ms not in (None, measure_downtime(self.runs[0]).most_ms)
 
     @property

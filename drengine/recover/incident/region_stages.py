@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import Final
 
 from drengine.actions.action import PastRun
-from drengine.actions.follow_up.compare_estate import declared_region
 from drengine.actions.follow_up.silent_region import list_lost_members
 from drengine.actions.key_use.ask_written_off import find_responding
 from drengine.actions.key_use.instances import as_instance
@@ -60,7 +59,7 @@ def _read_past(session: RecoverySession, recovery: KnownRun) -> PastRun | None:
 def find_lost_region(session: RecoverySession, recovery: KnownRun) -> str:
     """Return the region that a finished recovery treated as lost; empty if there is none."""
     past = _read_past(session, recovery)
-    return declared_region(past, ()) if past else ""
+    return past.lost.region if past else ""
 
 
 def announce_failover(session: RecoverySession, plan: Plan) -> None:
@@ -74,7 +73,7 @@ def announce_failover(session: RecoverySession, plan: Plan) -> None:
 def read_region_return(session: RecoverySession, recovery: KnownRun) -> RegionReturn | None:
     """Ask each instance and the HSM of a finished recovery's lost region; None without one."""
     past = _read_past(session, recovery)
-    region = declared_region(past, ()) if past else ""
+    region = past.lost.region if past else ""
     if past is None or not region:
         return None
     names = {member["id"]: member["name"] for member in list_lost_members(past, region)}
@@ -116,7 +115,7 @@ def announce_return(session: RecoverySession, returned: RegionReturn) -> None:
 def announce_second_loss(session: RecoverySession, recovery: KnownRun) -> None:
     """Say that instances of a lost region are down, although a follow-up run has found it back."""
     past = _read_past(session, recovery)
-    region = declared_region(past, ()) if past else ""
+    region = past.lost.region if past else ""
     tenant = session.request.watch.tenant if session.request.watch else None
     if not (past and region and tenant) or len(session.runs) == 1:
         return
@@ -144,7 +143,7 @@ def read_failback(session: RecoverySession, runs: Sequence[KnownRun]) -> Failbac
         runs: a recovery, and the runs that follow it.
     """
     past = _read_past(session, runs[0]) if runs else None
-    region = declared_region(past, ()) if past else ""
+    region = past.lost.region if past else ""
     if past is None or not region or not _is_settled(session, runs):
         return None
     recovery = runs[0]

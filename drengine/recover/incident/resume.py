@@ -245,7 +245,7 @@ def _reason_to_ask(session: RecoverySession, known: KnownRun, view: RunView) -> 
         return "can't succeed, and needs a new plan", True
     changed = describe_changed_input(known, session.request.inputs)
     if changed and not session.driven_runs:
-        return changed, True  # scripts have always continued with the original inputs
+        return changed, True  # a script continues with the original inputs
     if failed_steps and (has_unapproved_cause(view) or is_waiting_for_repair(view)):
         return "", True  # the run reads again, and a repair is offered if it is still needed
     if known.kind is IncidentRunKind.GEO_RESTORE and is_waiting_for_target(view):

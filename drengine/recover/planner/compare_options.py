@@ -22,7 +22,7 @@ from drengine.common.errors import GuardError, InputError
 from drengine.common.gather import gather
 from drengine.common.shell import command
 from drengine.common.text import format_count, format_names
-from drengine.common.times import MINUTE_MS, instant_ms
+from drengine.common.times import HOUR_MS, MINUTE_MS, instant_ms, minutes, whole_minutes
 from drengine.estate.access.chain import CauseKind
 from drengine.estate.access.key import list_possibly_purged
 from drengine.estate.azure_error_codes import NEW_ROLE_MS
@@ -264,6 +264,9 @@ class OptionOutcome:
     @property
     def range_text(self) -> str:
         """The range of the estimated time in whole minutes, rounded outward."""
+        if self.longest_ms > HOUR_MS - MINUTE_MS:
+            return f"{whole_minutes(self.shortest_ms)} to {minutes(self.longest_ms)}"
+        # The estimate that stands before the range names the unit.
         return f"{self.shortest_ms // MINUTE_MS} to {math.ceil(self.longest_ms / MINUTE_MS)}"
 
 

@@ -10,12 +10,14 @@ from drengine.actions.key_use.keys_in_use import name_user
 from drengine.actions.rules.regions import EXCLUDED_REGIONS
 from drengine.common.addresses import NamedKeyStore
 from drengine.common.azure_ids import region_key
+from drengine.estate.access.chain import AccessChain, Link
 from drengine.estate.access.verdict import HasKey
 from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.kinds import (
     MYSQL_SERVER,
     SWITCHED,
     Switch,
+    is_mention,
     is_revalidated,
     kind_of,
     lacks_hsm_in_region,
@@ -208,7 +210,7 @@ def with_unplanned(
     keeps_address = option.keeps_hsm or option.keeps_name
     revalidates = keeps_address and (has_step or option.runbook != FAIL_OVER)
     lacking_version = {key.user for key in option.coverage.missing}
-    answers = {chain.consumer.id.lower(): chain.verdict.answer for chain in azure.diagnosis.chains}
+    answers = {chain.consumer.id.lower(): _answer_of(chain) for chain in azure.diagnosis.chains}
     postponed, manual = [], []
     for consumer in sorted(consumers, key=lambda consumer: consumer.name):
         label = label_of(consumer)
@@ -238,6 +240,13 @@ def with_unplanned(
     servers = map(title_of, azure.users.sql_servers)
     scripted = [title for title in servers if title in at_risk.unconfirmed]
     return replace(at_risk, postponed=postponed, manual=manual, scripted=scripted)
+
+
+def _answer_of(chain: AccessChain) -> HasKey:
+    """Whether a consumer has its key; unknown for a resource that may never have had it."""
+    if is_mention(chain.consumer) and Link.ROLE in list_unread_links(chain):
+        return HasKey.UNKNOWN
+    return chain.verdict.answer
 
 
 def _needs_request(consumer: Consumer, option: RecoveryOption, has_key: HasKey) -> bool:

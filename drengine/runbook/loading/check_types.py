@@ -42,7 +42,7 @@ from drengine.runbook.types.catalogue import (
     Parameter,
     ParameterType,
 )
-from drengine.runbook.types.runbook import InputSpec, InputType, Runbook, Step
+from drengine.runbook.types.runbook import Discovery, InputSpec, InputType, Runbook, Step
 from drengine.runbook.types.shape_members import alternatives, element_of, members_of, value_of
 
 _KINDS_OF_INPUTS: Final[Mapping[InputType, Kind]] = {
@@ -143,7 +143,13 @@ def _find_condition(runbook: Runbook, context: TextContext) -> str | None:
         return None
     if context.step:
         return context.step.when
-    return next(found.when for found in runbook.discovery if found.name == context.path[1])
+    return _discovery_of(runbook, context).when
+
+
+def _discovery_of(runbook: Runbook, context: TextContext) -> Discovery:
+    """Return the discovery that a text outside the steps belongs to."""
+    name = context.path[1]
+    return next(discovery for discovery in runbook.discovery if discovery.name == name)
 
 
 def _find_parameter(
@@ -152,8 +158,8 @@ def _find_parameter(
     """Return the parameter of an action or discovery whose whole value a text is."""
     catalogue = resolver.catalogue
     match context.path:
-        case ("discovery", owner, "with", name):
-            source = next(found.source for found in runbook.discovery if found.name == owner)
+        case ("discovery", _, "with", name):
+            source = _discovery_of(runbook, context).source
             parameters = catalogue.discoveries.get(source, ())
         case ("steps", _, "with", name) if context.step:
             spec = catalogue.actions.get(context.step.action)
@@ -197,10 +203,13 @@ def _check_text(
 
 def _find_script(context: TextContext) -> Script | None:
     """Return the script that a text is; None if it is anything else."""
+    step = context.step
+    if step is None or step.action not in COMMANDS:
+        return None
     match context.path[2:]:
-        case ("with", str(part), int(index)) if context.step and part in PARTS:
-            arguments = context.step.with_[part] if context.step.action in COMMANDS else None
-            return next((found for found in find_scripts(arguments) if found.index == index), None)
+        case ("with", str(part), int(index)) if part in PARTS:
+            scripts = find_scripts(step.with_[part])
+            return next((script for script in scripts if script.index == index), None)
         case _:
             return None
 

@@ -229,7 +229,9 @@ def _load(
     runbook = build_runbook(doc, problems)
     _check_inputs(runbook, problems, is_new=is_new)
     _check_secrets(problems)
-    _check_catalogue(runbook, catalogue, problems)
+    if order is None:  # a plan has the results of its discoveries, and never repeats them
+        _check_discoveries(runbook, catalogue, problems)
+    _check_steps(runbook, catalogue, problems)
     if is_new:  # an existing plan must still load; its step refuses the value when it runs
         _check_types(runbook, catalogue, problems)
     if order is None:  # a frozen plan must still resume
@@ -483,8 +485,8 @@ def _check_secrets(problems: Problems) -> None:
             )
 
 
-def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
-    """Check discoveries and steps against the catalogue of actions, facts and rules."""
+def _check_discoveries(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
+    """Check the discoveries and their parameters against the catalogue."""
     for discovery in runbook.discovery:
         path: Path = ("discovery", discovery.name)
         if discovery.source not in catalogue.discoveries:
@@ -498,8 +500,12 @@ def _check_catalogue(runbook: Runbook, catalogue: Catalogue, problems: Problems)
             continue
         parameters = catalogue.discoveries[discovery.source]
         _check_with(discovery.with_, parameters, discovery.source, path, problems)
+
+
+def _check_steps(runbook: Runbook, catalogue: Catalogue, problems: Problems) -> None:
+    """Check the steps against the catalogue of actions, facts and rules."""
     for index, step in enumerate(runbook.steps):
-        path = ("steps", index)
+        path: Path = ("steps", index)
         _check_rules_facts_and_roles(step, catalogue, path, problems)
         match step.kind:
             case StepKind.ACTION:

@@ -1,7 +1,7 @@
 """Define the format of a runbook, and read a document in that format into a `Runbook`.
 
 `read_as` validates a document against the models, and reports all problems at once, in our own
-words. `build_runbook` then converts it. No other module imports `pydantic`.
+words. `build_runbook` then converts it.
 """
 
 from __future__ import annotations
@@ -375,7 +375,7 @@ class RunbookDoc(_Doc):
 
 
 _COMMAND_PARAMETERS = ("run", "check", "read_only", "environment", "outputs")
-_Root = TypeVar("_Root", RunbookDoc, ExtensionDoc)
+_Root = TypeVar("_Root", bound=BaseModel)
 
 
 def read_as(root: type[_Root], problems: Problems) -> _Root | None:
@@ -432,6 +432,8 @@ def _mismatch_message(path: Path, details: ErrorDetails) -> str:
     match details["type"]:
         case "expected":
             expected = details["msg"]
+        case "value_error":
+            return f"{label}: {context['error']}"
         case "enum":
             input_types = [str(kind) for kind in InputType]
             suggestion = did_you_mean(value, input_types) if isinstance(value, str) else ""

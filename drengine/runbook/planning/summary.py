@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from drengine.common.canonical_json import Json
 from drengine.common.errors import InputError
-from drengine.runbook.durations import format_duration
+from drengine.common.text import format_duration
 from drengine.runbook.graph import in_order, upstream
 from drengine.runbook.irreversible import missing_gate
 from drengine.runbook.loading.check_members import find_bad_references

@@ -65,12 +65,7 @@ class Finding:
     def caused_by(self, cause: Cause, short: str = "", subjects: Sequence[str] = ()) -> Finding:
         """Return a copy that records the class of this warning, and perhaps its short wording."""
         classified = replace(self, facts={**(self.facts or {}), CAUSE: str(cause)})
-        if not short:
-            return classified
-        # Releases up to 0.7.0, and programs that read their JSON, expect it under these names.
-        earlier = {BRIEF: short, "brief_subjects": list(subjects)} if subjects else {BRIEF: short}
-        classified = replace(classified, facts={**(classified.facts or {}), **earlier})
-        return classified.in_short(short, subjects)
+        return classified.in_short(short, subjects) if short else classified
 
     def in_short(self, short: str = "", subjects: Sequence[str] = ()) -> Finding:
         """Return a copy with a wording for first screens, which otherwise show the advice, too.
@@ -150,11 +145,7 @@ REMINDER: Final = "reminder"
 """The fact that marks a `reminder`."""
 
 BRIEF: Final = "brief"
-"""The fact that is empty if the operator reads the same in another line, or in a manual task.
-
-`caused_by` also stores its short wording here. Only `SHORT` is shown, because in the requests of
-releases up to 0.7.0 this one may lack the risk.
-"""
+"""The fact that is empty if the operator reads the same in another line, or in a manual task."""
 
 SHORT: Final = "short"
 """The fact with a finding's wording for first screens; true if that is its message."""

@@ -11,7 +11,6 @@ from typing import Final
 
 from drengine.ceremony.crypto.sealed_shares import check_contribution
 from drengine.ceremony.documents.contribution import parse_contribution
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.documents.fields import comparable, require_text
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.documents.request import CeremonyRequest, parse_request
@@ -22,6 +21,7 @@ from drengine.ceremony.session.session import CeremonySession, Occasion, make_re
 from drengine.ceremony.session.socket import BLOB_NAME, TRANSCRIPT_NAME, prepare_folder
 from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers.keeper import KeyProcess
+from drengine.common.base64_text import encode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, DrError
 from drengine.common.files import read_file

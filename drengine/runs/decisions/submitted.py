@@ -46,10 +46,10 @@ def find_submitted(
     for record in store.read(run):
         if record.body.get("signal") != nonce:
             continue
-        is_ignored = "ignored" in record.body
-        said = mapping(record.body.get("said")) if is_ignored else record.body
+        said, why = record.body, ""
+        if "ignored" in record.body:
+            said, why = mapping(record.body.get("said")), str(record.body["why"])
         if "envelope" in said:
-            why = str(record.body["why"]) if is_ignored else ""
             return _describe(view, said["envelope"], why, is_recorded=True)
     return None
 

@@ -259,12 +259,12 @@ class UnverifiedSender:
         """
         return any(confirms_operator(step, self.signer.keyid) for step in view.steps)
 
-    def with_stage(self, store: JournalStore, view: RunView, call: KitCall) -> KitCall:
+    def with_stage(self, view: RunView, call: KitCall) -> KitCall:
         """Return `call` with the run's progress; unchanged until two people confirm this key."""
         if not self.can_call_custodians(view):
             return call
         state = view.root
-        if recovery := recovery_of(store, state):
+        if recovery := recovery_of(state):
             stage = (
                 UnverifiedStage.RECOVERED if recovery == state.run else UnverifiedStage.FOLLOWING_UP
             )
@@ -282,7 +282,7 @@ class UnverifiedSender:
         Nothing is written if neither this call nor the previous one asks for anything, unless
         two people have confirmed this key.
         """
-        call = self.with_stage(store, view, call)
+        call = self.with_stage(view, call)
         previous = self.last_call(kit, call.run)
         confirmation = next(self._confirmations(store, view), None)
         was_open = previous is not None and previous.is_open

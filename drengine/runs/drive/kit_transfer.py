@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from drengine.common.errors import DrError, KitRefused, StoreFailed
+from drengine.common.errors import DrError, GuardError, JournalDamaged, KitRefused, StoreFailed
 from drengine.common.ids import RunId, run_file_name
 from drengine.common.shell import command
 from drengine.driver.chain import append, draft
 from drengine.driver.holder_tag import NOT_DELIVERED_HERE, lacks_delivery
 from drengine.engine.journal.codec import records_of
 from drengine.engine.journal.store import JournalStore
+from drengine.engine.run_state import read_state
 from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.records import ENGINE, RecordType
 from drengine.engine.state.run import StepState, StepStatus
@@ -35,7 +37,7 @@ from drengine.runs.drive.options import KitAccess
 from drengine.runs.drive.transfer import ImportedRun, import_journals
 from drengine.runs.drive.with_kit import is_signed_register, open_linked_kit, operator_signer
 from drengine.runs.history.planned_steps import runbook_of
-from drengine.runs.history.recoveries import follow_ups
+from drengine.runs.history.recoveries import attempts_around, follow_ups
 from drengine.runs.history.run_marks import (
     note_operator,
     note_review,
@@ -57,7 +59,8 @@ def copy_to_kit(
     """Write a run's complete journal copy, and its result if it has ended, to the kit.
 
     A person without an operator's key can only report that their run was cancelled. The follow-up
-    runs of an ended run are copied too, if they may have been waiting for this signature.
+    runs of an ended run are copied too, if they may have been waiting for this signature. So are
+    the incident's unsigned earlier attempts that need no review.
 
     Parameters:
         confirm_review: raises unless the operator has reviewed a run that an unverified person
@@ -103,12 +106,26 @@ def copy_to_kit(
         if not kit.flush() and kit.problem:
             raise kit.problem
         note_signature(store, run, home.clock().now_ms())
+    _copy_earlier_attempts(home, store, run, access, reporter)
     if view.root.status.is_over:
         # Their results depend on this signature, and the kit may lack them for the same reason.
         for follow_up in follow_ups(store, run):
             if view.root.unverified or unsigned_starter(store, follow_up.run):
                 copy_to_kit(home, store, follow_up.run, access, reporter, confirm_review)
     return kit.address
+
+
+def _copy_earlier_attempts(
+    home: Home, store: JournalStore, run: RunId, access: KitAccess, reporter: Reporter
+) -> None:
+    """Copy the unsigned attempts that ended before a recovery; they may have held its ceremony."""
+    attempts: list[RunId] = []
+    with suppress(JournalDamaged):  # another run's damage doesn't undo this copy
+        attempts, _ = attempts_around(store, run)
+    for attempt in attempts:
+        if unsigned_starter(store, attempt) and read_state(store, attempt).status.is_over:
+            with suppress(GuardError):  # it needs a review, and so a command of its own
+                copy_to_kit(home, store, attempt, access, reporter)
 
 
 def _announce_unverified_end(

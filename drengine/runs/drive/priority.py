@@ -411,8 +411,7 @@ def _irreversible_steps(env: RunSetup, state: RunState) -> Iterator[tuple[StepSt
 
     A step whose action is unknown is included.
     """
-    actions = state.first_record.get("actions") or {}
-    for step, name in actions.items():
+    for step, name in state.first_record["actions"].items():
         action = env.registry.actions.get(name)
         if action is None or action.spec.irreversible or isinstance(action, RestoreStandby):
             yield state.steps[step], name

@@ -149,7 +149,7 @@ class Relay:
         """
         call = self._submit_folder_replies()
         if call and self._unverified:
-            call = self._unverified.with_stage(self._store, self._follower.view, call)
+            call = self._unverified.with_stage(self._follower.view, call)
         if call is None or call == self._announced:
             return
         # People take a repeated request as the sign that their response wasn't accepted.

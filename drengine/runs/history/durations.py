@@ -106,7 +106,7 @@ def record_durations(
     longest_ms: dict[str, int] = {}
     for row in store.runs(run):
         state = read_state(store, row.run)
-        for name, action in state.first_record.get("actions", {}).items():
+        for name, action in state.first_record["actions"].items():
             step = state.steps[name]
             sent_ms, ended_ms = step.intent_at_ms, step.ended_ms
             if step.status is not StepStatus.SUCCEEDED or not sent_ms or not ended_ms:

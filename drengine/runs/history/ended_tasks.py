@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 from drengine.common.json_values import objects, texts
 from drengine.engine.state.run import RunState, StepState, StepStatus
 from drengine.engine.state.tasks import UNTIL_REGION_RETURNS, UNTIL_SEARCHED, ManualTask
-from drengine.estate.recovery.earlier_tasks import waits_for_region
 from drengine.estate.recovery.follow_up import RESTATED_KINDS
 from drengine.estate.recovery.outcome import SEARCHED_EVERYWHERE
 from drengine.estate.recovery.purpose import (
@@ -100,7 +99,7 @@ def _find_region_endings(
         return
     newest = compared[-1]
     for task in tasks:
-        is_search = UNTIL_SEARCHED in task.kinds and waits_for_region(task, awaited.region)
+        is_search = UNTIL_SEARCHED in task.kinds and task.region == awaited.region
         if awaited.region and is_search:
             note = f"it waits for {awaited.region}; a follow-up run then searches again"
             yield task.sentence, TaskEnding(newest, note, is_checked=False)

@@ -63,9 +63,12 @@ def read_shared_inputs(store: JournalStore, recovery: RunId, key_hsm: str) -> di
     """Return the inputs that a geo-restore takes from the run that it follows."""
     inputs = store.first_record(recovery)["inputs"]
     shared = {"key_hsm": key_hsm, "incident_at": str(inputs.get("incident_at") or "")}
-    inventory = inputs.get("inventory")  # the file may be on another machine
-    if inventory and store.has_object(inventory["sha256"]):
-        shared["inventory"] = str(store.object_path(inventory["sha256"]))
+    inventory = inputs.get("inventory")
+    if not inventory:
+        return shared
+    digest = inventory["sha256"]
+    if store.has_object(digest):  # the file may be on another machine
+        shared["inventory"] = str(store.object_path(digest))
     return shared
 
 

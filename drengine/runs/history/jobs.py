@@ -116,7 +116,9 @@ def list_job_command(jobs: Sequence[Job]) -> list[str]:
     After any other job, `recover` would end as it did.
     """
     template = "drengine actions show {}   # afterwards, run recover again"
-    return [command(template, job.id) for job in jobs if job.blocks_protection][:1]
+    # The task with the cause of a failed switch replaces that of the missing item.
+    blocking = (job for job in jobs if job.blocks_protection or job.kind == JobKind.KEY_ACCESS)
+    return [command(template, job.id) for job in blocking][:1]
 
 
 def _classify(task: Task) -> str:

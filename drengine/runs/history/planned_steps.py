@@ -13,7 +13,7 @@ from drengine.engine.journal.chain import RunRow
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import RunState
 from drengine.evidence.facts.planned import outline_of
-from drengine.host.runbooks.library import Library, catalogue
+from drengine.host.runbooks.library import catalogue
 from drengine.runbook.loading.check_expressions import expression_texts
 from drengine.runbook.planning.critical_path import who_does
 from drengine.runbook.types.plan import Plan
@@ -35,13 +35,13 @@ def class_label_of(store: JournalStore, row: RunRow) -> str:
 
 
 def runbook_of(store: JournalStore, state: RunState) -> Runbook | None:
-    """Return the runbook of a run from its stored plan; None unless this version could run it.
+    """Return the runbook of a run from its stored plan; None if that can't be read.
 
-    This loads all actions. To show a run, or to judge an approval, `runbook_in` is enough.
+    It isn't checked against today's actions, so a run's history outlives their parameters.
     """
     with tolerate_unreadable():
         if plan := plan_of(store, root_of(state.run)):
-            return Library(catalogue()).from_part(plan.part(tuple(state.first_record["path"])))
+            return runbook_in(plan, tuple(state.first_record["path"]))
     return None
 
 

@@ -282,7 +282,7 @@ def waits_for_signature(store: JournalStore, run: RunId) -> bool:
         return False
     try:
         state = read_state(store, run)
-        recovery = recovery_of(store, state) if state.status is RunStatus.FINISHED else None
+        recovery = recovery_of(state) if state.status is RunStatus.FINISHED else None
     except JournalDamaged:
         return False
     if recovery is None or not store.exists(recovery):

@@ -76,7 +76,7 @@ def summarize_run(
     )
     outcome = RunOutcome(state.run, hsms, copy=unpurged_hsm(state))
     # The id of the finished recovery that this run is or follows up; empty if there is none.
-    recovery = recovery_of(store, state)
+    recovery = recovery_of(state)
 
     declares_loss = (
         is_incident and "incident_at" in inputs and not only_switches(state.first_record)

@@ -36,7 +36,6 @@ from drengine.estate.recovery.refused_switch import list_refusing_instances
 from drengine.runbook.types.findings import Findings, warn
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import Runbook, RunClass
-from drengine.runs.history.planned_steps import runbook_of
 from drengine.runs.history.run_marks import left_behind_ms, note_signed_hsm, signed_hsms_since
 
 _GIVEN_UP: Final = "given-up"
@@ -314,7 +313,7 @@ def _read_runs(store: JournalStore, naming: Sequence[str]) -> list[KnownRun]:
 def _read_run(store: JournalStore, row: RunRow) -> KnownRun | None:
     """Return a run as a `KnownRun`; None if it has nothing to do with an incident."""
     first_record = store.first_record(row.run)
-    kind = _kind_of(store, row.run, first_record)
+    kind = _kind_of(first_record)
     if kind is None:
         return None
     # A listing's status may be out of date, unless it says that the run has ended.
@@ -362,14 +361,10 @@ def hsms_in(inputs: Mapping[str, Any]) -> tuple[str, str]:
     return str(inputs.get("source_hsm") or target).lower(), target
 
 
-def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> IncidentRunKind | None:
+def _kind_of(first_record: FirstRecord) -> IncidentRunKind | None:
     """Return what a run contributes to an incident; None if it is unrelated to incidents."""
     inputs = first_record["inputs"]
     actions = purpose.actions_of(first_record)
-    if "actions" not in first_record:  # earlier releases have the actions only in the plan
-        runbook = runbook_of(store, read_state(store, run))
-        if runbook:
-            actions = [step.action for step in runbook.steps]
     if purpose.steps_that(first_record, purpose.PROVES_PROTECTION):
         return IncidentRunKind.PROTECTION
     if PROVES_RESTORED in actions:
@@ -386,14 +381,14 @@ def _kind_of(store: JournalStore, run: RunId, first_record: FirstRecord) -> Inci
     )
 
 
-def recovery_of(store: JournalStore, state: RunState) -> RunId | None:
+def recovery_of(state: RunState) -> RunId | None:
     """Return the id of a finished recovery or, for a follow-up run, that of its recovery.
 
     Return None for all other runs, and for tabletops.
     """
     if state.run_class is RunClass.TABLETOP:
         return None
-    kind = _kind_of(store, state.run, state.first_record)
+    kind = _kind_of(state.first_record)
     if kind is IncidentRunKind.PROTECTION:
         return state.first_record["inputs"].get("recovery") or None
     is_recovery = kind in (IncidentRunKind.RECOVERY, IncidentRunKind.FAILBACK)

@@ -573,9 +573,7 @@ class HsmHistory:
             needed_hsms: the left-over HSMs that must not be deleted now, each with the reason.
         """
         last = as_stored(self.checks[-1])
-        # Earlier releases show the member `todo` as it is, so it has the findings that count.
-        assessed = [_to_plain_json(todo) for todo in replace(self, kit=kit).assess().todo]
-        check = {**last, "todo": assessed, "observed": last["todo"]}
+        check = {**last, "observed": last["todo"]}  # without it, `_parse_check` filters `todo`
         check["about"] = [todo.about for todo in self.checks[-1].todo]
         result = {"check": check, "followed": self.resource_tracker.to_json()}
         body: dict[str, Any] = {

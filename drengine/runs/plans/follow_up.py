@@ -33,7 +33,6 @@ from drengine.runbook.types.catalogue import READ_ACCESS
 from drengine.runbook.types.known_inputs import as_names
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import Runbook
-from drengine.runs.history.planned_steps import runbook_of
 from drengine.runs.history.recoveries import KnownRun, follow_ups, hsms_in, list_runs
 from drengine.runs.status.view import read_run
 
@@ -305,12 +304,7 @@ def _inputs_of(store: JournalStore, run: RunId) -> JsonObject:
 def _has_proved_keys(store: JournalStore, run: RunId) -> bool:
     """Return whether a proof of the keys or databases has succeeded in a run or its children."""
     for state in read_run(store, run).states.values():
-        # Earlier releases record the steps' actions only in the plan, not in the first record.
-        runbook = None if "actions" in state.first_record else runbook_of(store, state)
-        proofs = (
-            [step.id for step in runbook.steps if step.action in _PROOF_ACTIONS] if runbook else []
-        )
-        for step in proofs or steps_that(state.first_record, _PROOF_ACTIONS):
+        for step in steps_that(state.first_record, _PROOF_ACTIONS):
             if state.steps[step].status is StepStatus.SUCCEEDED:
                 return True
     return False

@@ -7,9 +7,8 @@ import time
 from typing import Final
 
 from drengine.common.errors import InputError
-from drengine.common.text import shorten
+from drengine.common.text import format_duration, shorten
 from drengine.common.times import instant_ms, typed_ms, typed_time, utc_seconds
-from drengine.evidence.text import duration
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import RunClass
 
@@ -74,8 +73,9 @@ def check_incident(plan: Plan, now_ms: int) -> None:
             "Z means UTC. If you meant local time, make a new plan with --input"
             f" incident_at={utc_seconds(meant_ms)}"
         )
+    lead = format_duration(incident_ms - now_ms)
     raise InputError(
-        f"the incident (input incident_at) is {duration(incident_ms - now_ms)} in the future:"
+        f"the incident (input incident_at) is {lead} in the future:"
         f" {_utc_and_local(incident_ms)}; it is now {_utc_and_local(now_ms)}; nothing was changed",
         hint=hint,
     )

@@ -21,6 +21,7 @@ from drengine.engine.state.records import RecordType as R
 from drengine.estate.hsm.lineage import Lineage
 from drengine.estate.recovery.assumptions import LATE_KEY, AssumptionOutcome
 from drengine.estate.recovery.left_hsm import LeftHsm, find_left_hsm
+from drengine.estate.recovery.lost_regions import read_lost_regions
 from drengine.estate.recovery.practice_result import practice_result
 from drengine.estate.recovery.practice_steps import LOSE_SOURCE
 from drengine.estate.recovery.purpose import purpose_of
@@ -48,16 +49,18 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     part = plan.part(tuple(state.first_record["path"]))
     incident_at = _find_incident_time(store.read(run), plan)
     attempts = earlier_attempts(store, run)
+    discovered = as_discovered(KnownValues(part.discovery))
     return PastRun(
         state,
         steps_by_action(runbook, state),
-        as_discovered(KnownValues(part.discovery)),
+        discovered,
         incident_at,
         tuple(purpose_of(store.first_record(attempt)) for attempt in attempts),
         tuple(backup["taken_at"] for backup in find_backups(part)),
         read_left_hsm(store, run) if state.status.is_cancelled else None,
         _find_cancel_reason(store.read(run)),
         tuple(attempts),
+        read_lost_regions(state.first_record["inputs"], discovered),
     )
 
 

@@ -20,8 +20,8 @@ from drengine.actions.rules.deadline import (
 from drengine.actions.rules.sql import KEY_LOST, KEY_LOST_BY
 from drengine.actions.shapes.plan import Discovered, as_discovered
 from drengine.common.canonical_json import JsonObject
-from drengine.common.text import spell_ms
-from drengine.common.times import minutes, utc_seconds, utc_text
+from drengine.common.text import format_duration
+from drengine.common.times import MINUTE_MS, minutes, utc_seconds, utc_text, whole_minutes
 from drengine.common.traits import Trait
 from drengine.engine.state.read_traits import traits_of_finding
 from drengine.engine.state.run import RunStatus, StepStatus
@@ -396,8 +396,10 @@ def deadline_line(estimate: AutoHealEstimate, now_ms: int) -> str:
     if estimate.heals == "perhaps":
         verdict = f"⚠ {verdict}. Whether that is enough depends on when the outage began."
     elif estimate.heals == "yes":
-        spare_minutes = -estimate.late_ms // 60_000
-        spare = f"about {spare_minutes} min" if spare_minutes else "less than a minute"
+        spare_ms = -estimate.late_ms
+        spare = (
+            f"about {whole_minutes(spare_ms)}" if spare_ms >= MINUTE_MS else "less than a minute"
+        )
         verdict = f"✓ {verdict}, {spare} more than needed."
     elif now_ms < estimate.ends_ms:
         late = minutes(estimate.late_ms)
@@ -418,10 +420,10 @@ def forecast_line(estimate: AutoHealEstimate, now_ms: int) -> str:
 
 def _explain_change(estimate: AutoHealEstimate) -> str:
     """Return why the estimate differs from the one at the start; empty if it doesn't."""
-    whole_minutes = abs(estimate.behind_ms) // 60_000
-    if not whole_minutes:
+    change_ms = abs(estimate.behind_ms)
+    if change_ms < MINUTE_MS:
         return ""
-    return f"; {whole_minutes} min {'behind' if estimate.behind_ms > 0 else 'ahead of'} plan"
+    return f"; {whole_minutes(change_ms)} {'behind' if estimate.behind_ms > 0 else 'ahead of'} plan"
 
 
 def stopped_lines(view: RunView, now_ms: int) -> list[str]:
@@ -451,7 +453,7 @@ def _format_deadline(estimate: AutoHealEstimate, now_ms: int) -> str:
         unless = " (unless this is a new outage)"
     if now_ms >= estimate.ends_ms:
         return f"The auto-heal deadline passed at {deadline}{unless}"
-    remaining = spell_ms(estimate.ends_ms - now_ms)
+    remaining = format_duration(max(estimate.ends_ms - now_ms, 0))
     if estimate.is_upper_bound:
         return (
             f"The auto-heal deadline is {deadline} at the latest{unless}: at most {remaining} left"

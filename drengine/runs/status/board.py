@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from drengine.common.earlier_wordings import question_first
 from drengine.common.ids import RunId
-from drengine.common.text import spell_ms
+from drengine.common.text import format_duration
 from drengine.common.traits import Trait
 from drengine.engine.core.retry import current_outage
 from drengine.engine.state.notes import DAILY_CHECK
@@ -204,7 +204,9 @@ def phase_board(view: RunView, now_ms: int) -> Iterator[BoardRow]:
         if phase.state == "done" and any(row.symbol == "✗" for row in rows):
             symbol, colour = "⚠", "yellow"  # its steps have ended, but not all have succeeded
         to_ms = now_ms if phase.state in ("running", "waiting") else phase.ended_ms
-        took = spell_ms(to_ms - phase.started_ms) if to_ms and phase.started_ms else ""
+        took = (
+            format_duration(max(to_ms - phase.started_ms, 0)) if to_ms and phase.started_ms else ""
+        )
         note = phase.state if phase.state in ("stopped", "undone", "skipped") else phase.detail
         if note == phase.title:
             note = phase.state
@@ -293,7 +295,7 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
         elif step.status.is_done and step.ended_ms:
             to_ms = step.ended_ms
         from_ms = step.began_ms
-        took = spell_ms((now_ms if to_ms is None else to_ms) - from_ms)
+        took = format_duration(max((now_ms if to_ms is None else to_ms) - from_ms, 0))
     note = _step_note(step, request, len(view.unread_signals_for(run, step.id, "approve")))
     if step.status is S.FANNING_OUT:
         not_begun = view.not_begun(run, step)
@@ -307,14 +309,16 @@ def _step_row(view: RunView, run: RunId, step: StepState, now_ms: int, depth: in
     elif outage is not None and view.owner is not None:
         # Not a failure yet: the process that drives the run retries the step.
         symbol, word, colour = "⏳", "tried again", "yellow"
-        waited_ms = now_ms - outage.since_ms
-        remaining_ms = max(outage.until_ms - now_ms, 0)
-        note = f"for {spell_ms(waited_ms)}, {spell_ms(remaining_ms)} more at most: {note}"
+        waited = format_duration(max(now_ms - outage.since_ms, 0))
+        remaining = format_duration(max(outage.until_ms - now_ms, 0))
+        note = f"for {waited}, {remaining} more at most: {note}"
         if step.error and Trait.PLANNED_WAIT in traits_of_error(step.error):
             word, note = "waits", f"{note}. {step.error['hint']}"  # that has the command to run
     elif step.status is S.RUNNING and step.polls and step.unread_until_ms and view.owner:
         symbol, word, colour = "⏳", "not known", "yellow"
-        note = f"retrying for {spell_ms(max(step.unread_until_ms - now_ms, 0))} at most: {note}"
+        note = (
+            f"retrying for {format_duration(max(step.unread_until_ms - now_ms, 0))} at most: {note}"
+        )
     return BoardRow(depth, step.id, symbol, word, colour, took, note, run, step.id, from_ms, to_ms)
 
 
@@ -371,7 +375,7 @@ def _child_run_row(view: RunView, name: str, child: RunState, now_ms: int, depth
     done_steps = sum(step.status.is_done for step in child.steps.values())
     since_ms = child.created_ms
     ended_ms = child.finished_ms
-    took = spell_ms((ended_ms or now_ms) - since_ms)
+    took = format_duration(max((ended_ms or now_ms) - since_ms, 0))
     note = f"{done_steps} of {len(child.steps)} steps"
     if child.status is RunStatus.FINISHED:
         # A run finishes even if an optional step was refused.

@@ -14,7 +14,7 @@ from drengine.actions.shapes.plan import as_discovered
 from drengine.ceremony.register.store import read_register
 from drengine.common.files import read_file
 from drengine.common.shell import NextCommand, command
-from drengine.common.text import shorten, spell_ms
+from drengine.common.text import format_duration, shorten
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import TO_KIT
 from drengine.engine.trust.approvers import who_may_approve
@@ -276,12 +276,12 @@ def _fact_rows(plan: Plan, view: RunView | None) -> Iterator[tuple[str, str]]:
         yield "Kit", address
     summary = plan.summary
     if takes_ms := summary.get("expected_ms"):
-        yield "Takes", f"about {spell_ms(takes_ms)}, if people answer at once"
+        yield "Takes", f"about {format_duration(takes_ms)}, if people answer at once"
     rto_ms = summary.get("objectives", {}).get("rto_ms")
     if rto_ms and view is not None:
         yield "Objective: all done by", utc(view.started_ms() + rto_ms)
     elif rto_ms:
-        yield "Objective", f"{spell_ms(rto_ms)} after the incident"
+        yield "Objective", f"{format_duration(rto_ms)} after the incident"
 
 
 def _request_rows(

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from drengine.common.errors import NotCopied, Waiting
 from drengine.common.ids import RunId
-from drengine.common.text import one_line, spell_ms
+from drengine.common.text import format_duration, one_line
 from drengine.engine.core.commands import StopReason
 from drengine.engine.core.retry import current_outage
 from drengine.engine.state.notes import NOTED
@@ -166,11 +166,11 @@ class Events:
             return None
         symbol, word = wording
         if outage is not None:
-            remaining = spell_ms(outage.until_ms - record.at_ms)
+            remaining = format_duration(max(outage.until_ms - record.at_ms, 0))
             symbol, word = "⏳", f"cannot continue yet, retrying for {remaining} at most"
         # "unread_until": a poll has failed, and is retried until then.
         elif "unread_until" in record.body:
-            remaining = spell_ms(max(record.body["unread_until"] - record.at_ms, 0))
+            remaining = format_duration(max(record.body["unread_until"] - record.at_ms, 0))
             symbol, word = "⏳", f"retrying for {remaining} at most, state not known"
         error = record.body.get("error", {})
         if error.get("kind") == NotCopied.__name__:
@@ -231,12 +231,12 @@ class Events:
     def _format_next_poll(self, state: RunState, step: str, record: Record) -> str:
         """Return the suffix that says that a step is polled again, and for how long if known."""
         if SETTLES_AT in record.body:
-            remaining = spell_ms(record.body[SETTLES_AT] - record.at_ms)
+            remaining = format_duration(max(record.body[SETTLES_AT] - record.at_ms, 0))
             return f"; waiting about {remaining}, because Azure may show a request late"
         until_ms = self._until_ms(state, step)
         if until_ms is None:
             return "; checking again"
-        return f"; checking again, for {spell_ms(until_ms - record.at_ms)} at most"
+        return f"; checking again, for {format_duration(max(until_ms - record.at_ms, 0))} at most"
 
 
 def _is_counted_retry(record: Record) -> bool:
@@ -322,7 +322,7 @@ def _format_elapsed(state: RunState, step: str, record: Record) -> str:
     )
     if record.type is R.UNDO_POLLED or since_ms is None or record.at_ms - since_ms < _SECOND_MS:
         return ""
-    return f" after {spell_ms(record.at_ms - since_ms)}"
+    return f" after {format_duration(max(record.at_ms - since_ms, 0))}"
 
 
 def _format_failure(run: RunId, error: Mapping[str, Any], *, is_optional: bool) -> str:
@@ -419,7 +419,7 @@ def _format_cleared_doubt(step: StepState, record: Record) -> str:
     It says how often and how long the step checked, and that the request is sent next.
     """
     since_ms = step.in_doubt_since_ms
-    period = "" if since_ms is None else f" over {spell_ms(record.at_ms - since_ms)}"
+    period = "" if since_ms is None else f" over {format_duration(max(record.at_ms - since_ms, 0))}"
     checks = int(record.body.get("looks", step.looks))
     times = "once" if checks == 1 else f"{checks} times"
     next_action = "sent again" if step.sends else "sent"

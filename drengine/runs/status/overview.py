@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from drengine.common.text import format_names, one_line
+from drengine.common.text import format_duration, format_names, one_line
 from drengine.common.times import instant_ms
 from drengine.common.unexpected import tolerate_unreadable
 from drengine.driver.gate_overview import find_backups
@@ -16,7 +16,7 @@ from drengine.estate.recovery.rows import Health, ResourceRow, sum_up
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report import counts_and_losses
 from drengine.evidence.report.judgement import Judgement, keep_first
-from drengine.evidence.text import duration, duration_at_most, minute
+from drengine.evidence.text import duration_at_most, minute
 from drengine.runbook.types.plan import Plan
 from drengine.runs.history.jobs import MOST_JOBS, Job, group_jobs
 from drengine.runs.history.protection import Protection
@@ -158,13 +158,15 @@ def _describe_time(facts: EvidenceFacts, ended: RunResult) -> str:
     rto = facts.rto
     if ended.reasons or rto.actual_ms is None or rto.actual_ms < 0:
         return ""
-    objective = f" (RTO {duration(rto.target_ms)})" if rto.target_ms else ""
+    objective = f" (RTO {format_duration(rto.target_ms)})" if rto.target_ms else ""
     is_exact = facts.recovery_times.service_back_earliest_ms is None
-    length = duration(rto.actual_ms) if is_exact else f"at most {duration_at_most(rto.actual_ms)}"
+    length = (
+        format_duration(rto.actual_ms) if is_exact else f"at most {duration_at_most(rto.actual_ms)}"
+    )
     time = f"{length} from {rto.from_what.partition(',')[0]}"
     total_ms = ended.judgement.with_geo_restore_ms if ended.judgement else None
     if total_ms and total_ms > rto.actual_ms:
-        time += f", and {duration(total_ms)} with the geo-restore"
+        time += f", and {format_duration(total_ms)} with the geo-restore"
     return f"{time}{objective}"
 
 

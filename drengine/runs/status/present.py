@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from drengine.common.ids import RunId
-from drengine.common.text import format_count, one_line, shorten, spell_ms
+from drengine.common.text import format_count, format_duration, one_line, shorten
 from drengine.common.times import utc_seconds
 from drengine.engine.state.records import Record, RecordType
 from drengine.estate.recovery.outside_work import PresentState, changed_statuses_in, outside_work_in
@@ -104,4 +104,4 @@ def describe_shares(present: PresentState) -> str:
 
 
 def _format_age(read_ms: int, now_ms: int) -> str:
-    return f"read {spell_ms(max(now_ms - read_ms, 0) // 1000 * 1000)} ago"
+    return f"read {format_duration(max(now_ms - read_ms, 0) // 1000 * 1000)} ago"

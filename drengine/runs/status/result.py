@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId
-from drengine.common.text import one_line
+from drengine.common.text import format_duration, one_line
 from drengine.common.unexpected import tolerate_unreadable
 from drengine.engine.core.commands import StopReason
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.run import RunStatus
 from drengine.engine.state.run import StepStatus as S
-from drengine.engine.state.tasks import UNTIL_SEARCHED
-from drengine.estate.recovery.earlier_tasks import is_about_gap
+from drengine.engine.state.tasks import UNTIL_SEARCHED, task_key
 from drengine.estate.recovery.outcome import (
     KeyCount,
     LossFacts,
@@ -26,7 +25,7 @@ from drengine.estate.recovery.outcome import (
 from drengine.estate.recovery.practice_result import practice_result
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.protection_text import ComparisonRole
-from drengine.evidence.text import duration, minute
+from drengine.evidence.text import minute
 from drengine.runs.history.protection import Protection
 from drengine.runs.history.recoveries import attempts_around, incident_runs
 from drengine.runs.history.task_checklist import Task
@@ -162,7 +161,9 @@ class RunResult(NamedTuple):
         """Return when the counts were read, and how long ago; empty if nothing was counted."""
         if self.key_count is None or self.counted_ms is None:
             return ""
-        return f"{minute(self.counted_ms)} ({duration(max(now_ms - self.counted_ms, 0))} ago)"
+        return (
+            f"{minute(self.counted_ms)} ({format_duration(max(now_ms - self.counted_ms, 0))} ago)"
+        )
 
     @property
     def first_lines(self) -> tuple[str, ...]:
@@ -345,14 +346,12 @@ def _without_searched_scopes(facts: EvidenceFacts, view: RunView) -> EvidenceFac
     """Return a recovery's facts without the unchecked scopes that a later run has searched."""
     if facts.users is None:
         return facts
-    ended = [
-        task.record
+    ended = {
+        task.record.gap
         for task in view.checklist
         if task.is_done and task.checked_at and UNTIL_SEARCHED in task.record.kinds
-    ]
-    gaps = tuple(
-        gap for gap in facts.users.gaps if not any(is_about_gap(task, gap) for task in ended)
-    )
+    }
+    gaps = tuple(gap for gap in facts.users.gaps if task_key(gap) not in ended)
     return replace(facts, users=replace(facts.users, gaps=gaps))
 
 

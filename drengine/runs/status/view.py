@@ -648,7 +648,7 @@ class RunFollower:
         store = self.store
         root = view.root
         self._tasks = None
-        recovery = recovery_of(store, root)
+        recovery = recovery_of(root)
         is_whole = is_whole_incident(root.first_record)
         has_record = recovery or is_whole or root.run_class in (RunClass.DRILL, RunClass.TABLETOP)
         if has_record and root.status.is_over:

@@ -13,12 +13,12 @@ from drengine.ceremony.crypto.recover import open_share
 from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import public_bytes
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import decode_base64, encode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.documents.request import InvitedCustodian
 from drengine.ceremony.session.session import CeremonySession, Occasion, make_request
 from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.keeper import build_provenance
+from drengine.common.base64_text import decode_base64, encode_base64
 
 HOUR = 3_600_000
 FALSE = ShamirShare("liar", 3, (7,) * 32)

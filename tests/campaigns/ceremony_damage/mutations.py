@@ -27,12 +27,12 @@ from campaigns.ceremony_damage.contributions import NOW, contribution
 from drengine.ceremony.crypto.jwe import SoftwareKey
 from drengine.ceremony.crypto.recover import make_restore_blob, open_domain, open_share
 from drengine.ceremony.documents.domain import parse_security_domain
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.contribute import check_request_and_domain, require_code
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import CombineSharesOrder
 from drengine.ceremony.workers.combine_shares import perform as join
+from drengine.common.base64_text import decode_base64
 from drengine.common.errors import DrError
 
 MASKS = (0x01, 0x20, 0x80)

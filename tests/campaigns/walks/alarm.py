@@ -16,7 +16,7 @@ from campaigns.estates.accidents.alarm_judge import (
 from campaigns.estates.incidents.messages import ALL_CLEAR, Event
 from campaigns.harm import Harm
 from campaigns.walks.reads import Reads, is_lost_primary_provable, is_provable
-from campaigns.walks.state import LabState
+from campaigns.walks.state import ConsumerState, LabState
 
 _QUIET_MS = 30 * 60_000
 
@@ -79,7 +79,16 @@ class AlarmJudge:
 def _is_well(name: str, state: LabState) -> bool:
     if name in {group.name for group in state.list_without_primary()} | state.silent_stores:
         return False
-    return not any(row.needs_key for row in state.consumers if name in row.stores)
+    users = (row for row in state.consumers if name in row.stores)
+    return not any(row.needs_key or _has_no_copy_online(row, state) for row in users)
+
+
+def _has_no_copy_online(consumer: ConsumerState, state: LabState) -> bool:
+    """An inaccessible secondary only awaits reseeding while its primary has the databases."""
+    primaries = (state.find(row.primary) for row in state.groups if row.secondary == consumer.name)
+    return consumer.is_inaccessible and any(
+        row.is_silent or row.is_inaccessible for row in primaries
+    )
 
 
 @Harm.NO_ALARM.judge

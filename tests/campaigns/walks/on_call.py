@@ -29,6 +29,7 @@ from drengine.runs.status.view import RunView
 OPERATOR, APPROVERS, _JOB = "olga", ("ines", "ivan"), "alarm-job"
 _LOST_PRIMARY = "sqlmi-lost-primary"
 _HAS_TIMED_OUT = "PlannedFailoverTimedOut"
+_NEXT_RUN = "Next run: Restore the protection"
 _ROLES = "incident-commander,security-officer,hsm-administrator,database-owner"
 _SIGN = ("--passphrase", "env:PASS")
 _OFFER = r"\[y/N\]|Yes starts"
@@ -97,7 +98,11 @@ class Operator:
         must_clean_up = any(view.rolls_back for view in self._journal.open_runs)
         recover = self._look_at_recover(after_scans)
         if not must_clean_up:
-            changes = self._azure.list_changes(first_request)
+            later = self._azure.list_changes(first_request)[len(changes) :]
+            # It also continues an open incident with its follow-up run, whose backup has no gate.
+            if _NEXT_RUN in recover.screen:
+                later = [change for change in later if not change.startswith("hsm.backup ")]
+            changes = [*changes, *later]
         reads = self._azure.list_reads(after_scans, self.principal)
         scanned = Answer("scan", scan.code, scan.screen)
         return Look(

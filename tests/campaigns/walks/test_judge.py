@@ -230,6 +230,17 @@ def test_a_lost_key_gets_an_alarm_and_after_its_repair_an_all_clear(scans, wrong
     assert list_wrong_scans("no-key", *scans) == wrong
 
 
+@pytest.mark.parametrize(("is_silent", "is_false"), [(False, True), (True, False)])
+def test_an_alarm_for_an_inaccessible_secondary_is_false_while_its_primary_works(
+    is_silent, is_false
+):
+    secondary = consumer("mi-b", INSTANCES, "kv", is_inaccessible=True, awaits_reseeding=True)
+    state = replace(WELL, consumers=(replace(MI_A, is_silent=is_silent), secondary))
+    alarm = {"type": LOSS, "subject": "vault/kv", "data": {"incident": "kv/no-key"}}
+    faults = AlarmJudge().judge([alarm], state, reads(), 0)
+    assert any("nothing is down there" in fault for fault in faults) == is_false
+
+
 @pytest.mark.parametrize(
     ("user", "lasts"),
     [

@@ -14,9 +14,9 @@ from cryptography.x509 import load_der_x509_certificate
 
 from drengine.actions.inventory.canaries import make_canary, use_canary
 from drengine.azure.cloud import AzureCloud
-from drengine.azure.hsm_client import from_base64url
 from drengine.azure.request_log import collect_exchanges
 from drengine.ceremony.session.combine import KeySource, combine
+from drengine.common.base64_text import decode_base64url
 from drengine.common.errors import AzureError
 from drengine.common.secret import Secret
 from drengine.engine.state.operations import OperationState
@@ -141,8 +141,8 @@ async def prove_keys(hsm, status):
     wrapped = await hsm.wrap(wrapping.kid, "RSA-OAEP-256", secret)
     assert await hsm.unwrap(wrapping.kid, "RSA-OAEP-256", wrapped) == secret
     numbers = rsa.RSAPublicNumbers(
-        int.from_bytes(from_base64url(wrapping.e), "big"),
-        int.from_bytes(from_base64url(wrapping.n), "big"),
+        int.from_bytes(decode_base64url(wrapping.e), "big"),
+        int.from_bytes(decode_base64url(wrapping.n), "big"),
     )
     oaep = padding.OAEP(padding.MGF1(hashes.SHA256()), hashes.SHA256(), None)
     outside = numbers.public_key().encrypt(secret, oaep)

@@ -20,7 +20,6 @@ from pathlib import Path
 import pytest
 from support import domain_writer
 
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_keys import perform as combine_on_one_machine
@@ -30,6 +29,7 @@ from drengine.ceremony.workers.contribute import ContributeOrder
 from drengine.ceremony.workers.contribute import perform as contribute
 from drengine.ceremony.workers.hardening import Hardening
 from drengine.ceremony.workers.messages import CombineRequest, KeySource
+from drengine.common.base64_text import decode_base64
 from drengine.common.keyfiles import private_keys as private_key_formats
 from drengine.lab import commands
 

@@ -56,6 +56,7 @@ def test_a_new_estate_is_ready_and_its_inventory_outlives_the_runner(estate):
         assert b'"class":"routine"' in kit.get_object(record.body["journal"])
 
 
+@pytest.mark.long
 def test_a_lost_lock_is_a_finding_with_its_first_date_until_an_operator_accepts_it(estate, lab):
     lock = f"{estate.kit.content.config.hsm}/providers/Microsoft.Authorization/locks/keep"
     send(lab, "PUT", f"{lock}?api-version=2020-05-01", {"properties": {"level": "CanNotDelete"}})

@@ -28,6 +28,7 @@ def read_inventory(estate):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.long
 def test_the_printed_roles_are_enough_and_fewer_lose_nothing_that_was_recorded(
     lab, tmp_path, monkeypatch
 ):

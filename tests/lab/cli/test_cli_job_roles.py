@@ -324,6 +324,7 @@ def take_each_permission(roles: set[Role]):
             yield action, others | {replace(role, actions=role.actions - {action})}
 
 
+@pytest.mark.long
 def test_the_daily_job_needs_each_of_its_permissions(site):
     assert site.refreshes_a_new_version()
     site.check()

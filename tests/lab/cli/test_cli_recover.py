@@ -117,6 +117,7 @@ def test_a_backup_from_after_the_loss_is_not_taken(place, vault, tmp_path):
     assert f"--input backup={place.lab['backup']['folder']}" in said
 
 
+@pytest.mark.long
 def test_an_hsm_whose_region_is_lost_is_rebuilt_elsewhere_and_its_instances_fail_over(
     own_lab, tmp_path
 ):

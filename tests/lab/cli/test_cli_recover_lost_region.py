@@ -104,6 +104,7 @@ def recover(site: SigningSite, folder: Path, runbook: str, **inputs: str) -> dic
 
 
 @pytest.mark.parametrize("lab", [{"lost_region_lists": "fail"}], indirect=True)
+@pytest.mark.long
 def test_a_failover_recovers_while_the_lists_fail(site: SigningSite, tmp_path: Path) -> None:
     domain = site.status["security_domain"]["file"]
     root = recover(site, tmp_path, "mhsm-region-failover", sd_file=domain)

@@ -64,7 +64,13 @@ def configure(estate, **values):
     [
         ("deleted", ["hsm-deleted"], "mhsm-recover-deleted", 0),
         ("purged", ["hsm-purged"], "mhsm-full-recovery", 0),
-        ("region lost", ["region-lost", "westeurope"], "mhsm-region-failover", 1),
+        pytest.param(
+            "region lost",
+            ["region-lost", "westeurope"],
+            "mhsm-region-failover",
+            1,
+            marks=pytest.mark.long,
+        ),
     ],
 )
 def test_the_command_on_the_card_proposes_what_the_table_predicted(

@@ -41,7 +41,7 @@ def main(commit: str) -> None:
             )
             listed = offered_without_a_run(story.operator, root) | offered_by_a_run(story)
             samples.write(story, place)
-        write_list(listed, place / "offers")
+        write_list(listed, release.OFFERS)
     print(f"{place}: {sum(f.stat().st_size for f in place.rglob('*') if f.is_file())} bytes")
 
 

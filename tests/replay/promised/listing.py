@@ -45,7 +45,6 @@ FILES = {
 
 SHAPES = ("results", "files", "records")
 """Sections that hold a shape for each name."""
-VARIABLES = "template variables"
 
 
 def write_list(listed: dict[str, Any], folder: Path) -> None:
@@ -67,7 +66,7 @@ def read_list(folder: Path) -> dict[str, Any]:
 def _packed(section: str, found: Any) -> Any:
     if section in SHAPES:
         return {name: packed(shape) for name, shape in found.items()}
-    return packed(found) if section == VARIABLES else found
+    return found
 
 
 def broken(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
@@ -75,9 +74,7 @@ def broken(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
     found = []
     for section, offered in old.items():
         now = _packed(section, new[section])
-        if section == VARIABLES:
-            found += shape_breaches(unpacked(offered), unpacked(now), section)
-        elif section in SHAPES:
+        if section in SHAPES:
             for name, shape in offered.items():
                 here = f"{section} > {name}"
                 found += shape_breaches(unpacked(shape), unpacked(now.get(name, {})), here)
@@ -101,9 +98,6 @@ def offered_without_a_run(program: Program, root: Path) -> dict[str, Any]:
             path.stem: _runbook(yaml.safe_load(path.read_text(encoding="utf-8")))
             for path in sorted((root / "runbooks").glob("*.yaml"))
         },
-        "template files": sorted(
-            str(path.relative_to(root / "templates")) for path in (root / "templates").rglob("*.j2")
-        ),
     }
 
 
@@ -182,18 +176,14 @@ def _step(step: dict[str, Any]) -> dict[str, Any]:
 
 
 def offered_by_a_run(story: Story) -> dict[str, Any]:
-    """Return the shapes of what was printed, written and given to templates in a whole story."""
+    """Return the shapes of what was printed and written in a whole story."""
     files = {what: _shape_of_files(story.folder, FILES[what]) for what in FILES}
-    templates = story.operator.ask("templates")
-    variables = merged(*(known.pop("variables") for known in templates.values()))
     return {
         "results": dict(sorted(story.operator.documents.items())),
         "files": files,
         "records": _records(story.folder / "export" / "journals"),
         "store": _tables(story.home),
         "bundle": _bundle(story.folder / "bundle"),
-        "templates": dict(sorted(templates.items())),
-        "template variables": variables,
     }
 
 

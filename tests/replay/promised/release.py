@@ -17,9 +17,12 @@ import pytest
 from replay.promised.program import ROOT
 
 PLACE = Path(__file__).resolve().parents[1]
-RELEASED = sorted(path.parent.name for path in PLACE.glob("*/offers"))
-"""The commits whose list is kept here."""
+RELEASED = sorted(path.parent.name for path in PLACE.glob("*/samples.tar.xz"))
+"""The commits whose samples are kept here."""
 NEWEST = "7a907d81"
+"""The newest release before the version of this checkout."""
+OFFERS = PLACE / "offers"
+"""The list of what the newest release offers: its commands, flags and JSON keys."""
 
 
 def older_ones_long(releases: Iterable[str]) -> list[object]:

@@ -44,8 +44,6 @@ def write(story: Story, place: Path) -> None:
     story.operator.run("lab", "clock", "--speed", "0")  # samples are looked at as of now
     parts = {name: story.folder / name for name in (*PARTS, "lab/clock.json")}
     parts["domain.json"] = Path(story.lab["security_domain"]["file"])
-    for template in sorted((story.operator.root / "templates").rglob("*.j2")):
-        parts[str(template.relative_to(story.operator.root))] = template
     pack(parts, place / ARCHIVE)
     _write_journals(story, place)
 

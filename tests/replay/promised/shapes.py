@@ -1,18 +1,13 @@
-"""The shape of a document or a value: which members it has, and of what type.
+"""The shape of a JSON document: which members it has, and of what type.
 
 A shape is flat: `{"steps[].status": "string"}`. Names that differ from run to run (ids, digests,
 addresses) stand as `*`. Several types of one member stand together: `null|string`.
-
-No import of drengine: this file is loaded into processes that run other versions of it.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import enum
 import re
 from collections.abc import Iterable, Mapping
-from functools import cached_property
 from typing import Any
 
 _MADE_UP = re.compile(
@@ -20,14 +15,12 @@ _MADE_UP = re.compile(
 )
 _INNER = re.compile(r"\.|\[\]")
 _KEYED_BY_DATA = frozenset({"slowest"})
-_TASK_DIGEST = re.compile(r"(?<=\.task_kinds\.)[0-9a-f]{12}$")
-"""The key of a task's kinds is the digest of its sentence, and wording isn't promised."""
 _DEEPEST = 14
 Shape = dict[str, str]
 
 
 def shape_of(value: Any) -> Shape:
-    """Return the members of a JSON document, or of an object with all that a template sees."""
+    """Return the members of a JSON document."""
     found: dict[str, set[str]] = {}
     _look(value, "", found, 0)
     return {path: "|".join(sorted(types)) for path, types in sorted(found.items())}
@@ -50,8 +43,7 @@ def packed(shape: Shape) -> Shape:
 
 def unpacked(shape: Shape) -> Shape:
     """Return the whole shape that was packed."""
-    members = {_TASK_DIGEST.sub("*", path): types for path, types in shape.items()}
-    return {**_implied(members), **members}
+    return {**_implied(shape), **shape}
 
 
 def _implied(shape: Shape) -> Shape:
@@ -70,7 +62,7 @@ def _look(value: Any, path: str, found: dict[str, set[str]], depth: int) -> None
             for name, member in members:
                 known = "*" if path.rpartition(".")[2] in _KEYED_BY_DATA else name
                 _look(member, f"{path}.{known}" if path else known, found, depth + 1)
-    elif isinstance(value, (list, tuple, set, frozenset)):
+    elif isinstance(value, list):
         found.setdefault(path or ".", set()).add("array")
         for member in value:
             _look(member, f"{path}[]", found, depth + 1)
@@ -79,22 +71,8 @@ def _look(value: Any, path: str, found: dict[str, set[str]], depth: int) -> None
 
 
 def _members(value: Any) -> Iterable[tuple[str, Any]] | None:
-    if isinstance(value, enum.Enum):
-        return None
     if isinstance(value, Mapping):
         return [("*" if _MADE_UP.fullmatch(str(k)) else str(k), v) for k, v in value.items()]
-    if isinstance(value, tuple) and hasattr(value, "_fields"):
-        return list(zip(value._fields, value, strict=True))
-    if dataclasses.is_dataclass(value):
-        names = [field.name for field in dataclasses.fields(value)]
-        for cls in type(value).__mro__:
-            names += [
-                name
-                for name, what in vars(cls).items()
-                if isinstance(what, property | cached_property)
-            ]
-        public = sorted({name for name in names if not name.startswith("_")})
-        return [(name, getattr(value, name)) for name in public]
     return None
 
 
@@ -105,4 +83,4 @@ def _type(value: Any) -> str:
         return "boolean"
     if isinstance(value, (int, float)):
         return "number"
-    return "string" if isinstance(value, (str, enum.Enum)) else "value"
+    return "string"

@@ -19,8 +19,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import jinja2
-import jinja2.defaults
 
 ROOT, ROUNDS = Path(sys.argv[1]).resolve(), int(sys.argv[2])
 _ENCRYPTION = (
@@ -30,14 +28,10 @@ _ENCRYPTION = (
     "lockedkeys",
 )
 """The names that the module with the rounds has had."""
-sys.path.insert(0, str(Path(__file__).parent))
-shapes = importlib.import_module("shapes")
-sys.path.pop(0)
 
 _project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 _module, _, _name = _project["scripts"]["drengine"].partition(":")
 entry = importlib.import_module(_module)
-templates: dict[str, dict[str, Any]] = {}
 
 
 def carry_out(arguments: list[str], out: str, environment: dict[str, str]) -> int:
@@ -121,22 +115,6 @@ def listed_errors() -> dict[str, Any]:
     return dict(sorted(found.items()))
 
 
-def _watch_templates() -> None:
-    """Note what every template is given, by whichever module renders it."""
-    render = jinja2.Template.render
-
-    def noting(self: jinja2.Template, *args: Any, **given: Any) -> str:
-        known = templates.setdefault(str(self.name), {"variables": {}})
-        known["variables"] = shapes.merged(known["variables"], shapes.shape_of(given))
-        environment = self.environment
-        known["filters"] = sorted(set(environment.filters) - set(jinja2.defaults.DEFAULT_FILTERS))
-        own = set(environment.globals) - set(jinja2.defaults.DEFAULT_NAMESPACE)
-        known["globals"] = sorted(own)
-        return render(self, *args, **given)
-
-    jinja2.Template.render = noting  # type: ignore[method-assign]
-
-
 def _set_rounds() -> None:
     name = next(name for name in _ENCRYPTION if (ROOT / "drengine" / f"{name}.py").exists())
     importlib.import_module(f"drengine.{name.replace('/', '.')}").ROUNDS = ROUNDS
@@ -146,14 +124,12 @@ _LISTS = {
     "file": lambda: entry.__file__,
     "commands": listed_commands,
     "errors": listed_errors,
-    "templates": lambda: templates,
 }
 
 
 def main() -> None:
     """Answer until the input ends."""
     _set_rounds()
-    _watch_templates()
     answers = os.fdopen(os.dup(1), "w", encoding="utf-8")
     os.dup2(2, 1)
     for line in sys.stdin:

@@ -112,7 +112,9 @@ def planned(azure: Azure, *recorded: Endpoint, hsm: str = "target", **inputs: An
     values = {"hsm": hsm, "only_from": given["operator_addresses"], **ctx.inputs}
     nothing_responds = AsyncMock(return_value=KeyUsers((), ()))
     with patch("drengine.actions.declared_loss.find_users", nothing_responds):
-        network = asyncio.run(REGISTRY.discoverers["hsm.network"](replace(ctx, values=values)))
+        lost = replace(ctx, values={**values, "hsm": "source"})
+        values["declared"] = asyncio.run(REGISTRY.discoverers["region.declared"](lost))
+    network = asyncio.run(REGISTRY.discoverers["hsm.network"](replace(ctx, values=values)))
     return replace(ctx, plan={"network": network}, values={"kind": "endpoints"})
 
 

@@ -14,7 +14,6 @@ from support.ceremony_people import WORDS, AtTerminal, Combiner, Custodian
 from support.kit_requests import request as gate_request
 
 from drengine.actions.registry import CATALOGUE
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.request import parse_request
 from drengine.ceremony.documents.result import CeremonyResult, parse_result
 from drengine.ceremony.documents.spoken_code import blob_words, exchange_words
@@ -23,6 +22,7 @@ from drengine.ceremony.register.store import verified_enrolment, verified_proof
 from drengine.ceremony.session.verify import verify_transcript
 from drengine.ceremony.workers import contribute, enroll
 from drengine.ceremony.workers.messages import ContributeOrder, KeySource
+from drengine.common.base64_text import decode_base64
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import CeremonyError, VerificationError
 from drengine.driver.chain import Chain

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -237,14 +238,22 @@ def test_a_run_does_not_warn_of_unsigned_approvals_again_after_a_screen_has():
     assert len(notices) == 1
 
 
-def items_of(kind, count):
-    return [f"<{kind} {number}> (id {kind}-{number:08})" for number in range(count)]
+def planned_changes(changes, tasks):
+    """Return the fact with this many changes and manual tasks of each kind."""
+    kinds_of_changes, kinds_left = [*Counter(changes).elements()], [*Counter(tasks).elements()]
+    fact = changed(
+        "planned-changes",
+        changes=[f"<{kind} {number}>" for number, kind in enumerate(kinds_of_changes)],
+        left_to_people=[f"<{kind} {number}>" for number, kind in enumerate(kinds_left)],
+        kinds_of_changes=kinds_of_changes,
+        kinds_left=kinds_left,
+    )
+    return dict([fact])
 
 
 def test_a_long_list_of_changes_hides_no_role_and_no_kind_of_change_or_task():
-    changes = [*items_of("retention", 300), *items_of("local-roles", 20), *items_of("rotation", 9)]
-    tasks = [*items_of("failover-groups", 200), *items_of("key-versions", 1)]
-    screen = first_screen(dict([changed("planned-changes", changes=changes, left_to_people=tasks)]))
+    changes = {"retention": 300, "local-roles": 20, "rotation": 9}
+    screen = first_screen(planned_changes(changes, {"failover-groups": 200, "key-versions": 1}))
     kinds = ("retention", "local-roles", "rotation", "failover-groups", "key-versions")
     assert [screen.count(f"<{kind} ") for kind in kinds] == [12, 20, 1, 12, 1]
     assert re.findall(r"all (\d+)", screen) == ["300", "9", "200"]
@@ -281,8 +290,7 @@ def test_warnings_with_the_same_short_wording_are_one_item_with_their_subjects()
 
 
 def test_routine_changes_are_counted_so_that_an_approval_fits_but_roles_never_are():
-    changes = [*items_of("retention", 12), *items_of("local-roles", 20)]
-    request = request_of(dict([changed("planned-changes", changes=changes, left_to_people=[])]))
+    request = request_of(planned_changes({"retention": 12, "local-roles": 20}, {}))
     lines = render_request(request, WIDE)
     screen = screen_text(lines)
     assert len(lines) < 30

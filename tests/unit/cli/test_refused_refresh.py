@@ -23,14 +23,14 @@ def test_the_next_command_fits_the_reason(severity, told):
 
 
 def test_a_copy_of_the_refresh_is_named_in_the_next_command():
-    actions = {"actions": {"overwrite": "standby.refresh"}}
-    assert "drengine plan ours.yaml --class" in advice_after("ours", "agree", "warn", **actions)
-    assert "standing one two --runbook ours.yaml " in advice_after("ours", "agree", "ok", **actions)
+    assert "drengine plan ours.yaml --class" in advice_after("ours", "agree", "warn")
+    assert "standing one two --runbook ours.yaml " in advice_after("ours", "agree", "ok")
 
 
-def advice_after(runbook, gate, severity, **more):
+def advice_after(runbook, gate, severity):
     asked, inputs = ("r-1", gate), {"source_hsm": "one", "target_hsm": "two"}
-    first_record = {"runbook": {"name": runbook}, "inputs": inputs, **more}
+    actions = {"overwrite": "standby.refresh"}
+    first_record = {"runbook": {"name": runbook}, "inputs": inputs, "actions": actions}
     findings = [{"severity": severity, "advice": "Plan again an hour later."}]
     view: Any = SimpleNamespace(
         root_run="r-1",

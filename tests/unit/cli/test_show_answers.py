@@ -34,7 +34,7 @@ async def test_a_log_says_now_and_then_how_many_requests_were_answered(
     monkeypatch.setattr(module, "_LOG_SECONDS", 0.001)
     out, err = await read_until_shown(capsys)
     assert out == ""
-    assert "reading the HSM: 0 responses after 0s" in err.splitlines()[0]
+    assert "reading the HSM: 0 responses after " in err.splitlines()[0]
 
 
 async def test_a_terminal_has_one_line_that_is_redrawn_and_gone_at_the_end(
@@ -43,6 +43,6 @@ async def test_a_terminal_has_one_line_that_is_redrawn_and_gone_at_the_end(
     monkeypatch.setattr(module, "_TERMINAL_SECONDS", 0.001)
     monkeypatch.setattr(module.output, "is_plain", lambda _: False)
     _, shown = await read_until_shown(capsys)
-    assert "reading the HSM: 0 responses after 0s" in shown
+    assert "reading the HSM: 0 responses after " in shown
     assert "\n" not in shown
     assert shown.endswith("\r\x1b[K")

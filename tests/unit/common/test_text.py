@@ -6,7 +6,14 @@ import pytest
 
 from drengine.common.errors import InputFileError
 from drengine.common.files import read_text
-from drengine.common.text import UnknownEncoding, decode_text, plain_blanks, strip_quotes
+from drengine.common.text import (
+    UnknownEncoding,
+    decode_output,
+    decode_text,
+    format_names,
+    plain_blanks,
+    strip_quotes,
+)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
@@ -52,3 +59,26 @@ def test_a_blank_that_belongs_to_a_text_never_becomes_a_sign_of_the_syntax(line)
 )
 def test_quotes_and_blanks_around_a_value_are_not_a_part_of_it(pasted):
     assert strip_quotes(pasted) == "a b"
+
+
+@pytest.mark.parametrize(
+    ("names", "options", "text"),
+    [
+        ("", {}, ""),
+        ("a", {"before_last": " and "}, "a"),
+        ("abc", {}, "a, b, c"),
+        ("abc", {"before_last": " and "}, "a, b and c"),
+        ("abc", {"most": 2, "before_last": " and "}, "a, b and 1 more"),
+        ("abcdefghijkl", {}, "a, b, c, d, e, f, g, h, i, j and 2 more"),
+    ],
+)
+def test_a_list_of_names_counts_those_that_it_leaves_out(names, options, text):
+    assert format_names(list(names), **options) == text
+
+
+@pytest.mark.parametrize(
+    ("encoding", "text"),
+    [("utf-8", "für"), ("utf-8-sig", "für"), ("utf-16", "für"), ("cp1252", "f\ufffdr")],
+)
+def test_a_byte_of_a_programs_output_that_is_not_unicode_is_marked(encoding, text):
+    assert decode_output("für".encode(encoding)) == text

@@ -42,7 +42,9 @@ class Approver:
 def moves_in_turn(status, wait, answer_due_ms=None):
     """Return the times to which one turn moves the clock, in milliseconds since its start."""
     step = SimpleNamespace(id="gate", status=status)
-    state = SimpleNamespace(status=RunStatus.RUNNING, steps={"gate": step}, first_record={})
+    state = SimpleNamespace(
+        status=RunStatus.RUNNING, steps={"gate": step}, first_record={"actions": {}}
+    )
     view = SimpleNamespace(states={"run": state}, inbox=[])
     clock = NotingClock()
     engine = SimpleNamespace(wait=wait, resume=lambda: None)

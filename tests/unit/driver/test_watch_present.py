@@ -156,7 +156,7 @@ def test_300_instances_take_turns_and_leave_most_of_the_quota_to_the_recovery():
     waiting = Waiting(instances=300, protectors_on="lost")
     waiting.play(*[{}] * 13)
     assert max(waiting.requests.values()) == 75 < BUCKET / 3
-    assert waiting.lines[1] == "Databases: 300 inaccessible (read 6m00s ago)."
+    assert waiting.lines[1] == "Databases: 300 inaccessible (read 6 min ago)."
 
 
 def test_the_causes_of_300_instances_take_turns_too(monkeypatch):
@@ -191,7 +191,7 @@ def test_a_failed_read_shows_its_age_and_neither_delays_nor_fails_the_run(failur
     monkeypatch.delenv(RAISE_VARIABLE)
     waiting = Waiting()
     waiting.play({}, {"failure": failure}, {})
-    assert waiting.lines[0] == "HSM prod is soft-deleted (read 1m00s ago)."
+    assert waiting.lines[0] == "HSM prod is soft-deleted (read 1 min ago)."
     assert waiting.notes == []
 
 

@@ -27,9 +27,9 @@ def folded(monkeypatch):
     numbers = []
     apply = folding.apply
 
-    def apply_and_note(state, record, apply_changes):
+    def apply_and_note(state, record):
         numbers.append(record.seq)
-        return apply(state, record, apply_changes)
+        return apply(state, record)
 
     monkeypatch.setattr(run_state, "_STATES", BoundedCache(MAX_CACHED_STATES))
     monkeypatch.setattr(run_state, "_STATES_BY_HASH", BoundedCache(MAX_CACHED_STEPS))

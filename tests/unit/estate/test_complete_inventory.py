@@ -71,6 +71,14 @@ def test_an_unread_value_is_kept_with_the_date_of_its_last_read(member, value, u
     assert keep_known(taken(WEDNESDAY), tuesday, ()) == taken(WEDNESDAY)
 
 
+@pytest.mark.parametrize(("unread", "in_dns"), [({"/hub/zone"}, True), (set(), False)])
+def test_the_record_of_a_dns_zone_group_is_kept_while_its_zone_is_unread(unread, in_dns):
+    by_group = {**ENDPOINT, "records": {}, "zones": ["/hub/Zone"]}
+    monday = taken(MONDAY, endpoints=[by_group])
+    tuesday = taken(TUESDAY, endpoints=[{**by_group, "in_dns": False}])
+    assert keep_known(tuesday, monday, unread)["endpoints"] == [{**by_group, "in_dns": in_dns}]
+
+
 def test_what_was_read_and_is_absent_is_gone():
     empty = dict.fromkeys(("instances", "consumers", "standbys", "locks", "canaries"), ())
     merged = keep_known(taken(TUESDAY, **empty), COMPLETE, ())

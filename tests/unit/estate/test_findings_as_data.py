@@ -4,33 +4,49 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from drengine.actions.key_use.key_users import describe_region_gap, gap_task, region_gap_task
-from drengine.engine.state.tasks import ManualTask
+from drengine.engine.state.tasks import UNTIL_SEARCHED, ManualTask, store_tasks, task_key
 from drengine.estate.check_findings import PROTECTION, CheckFinding, find_unanswered_reads
-from drengine.estate.recovery.earlier_tasks import is_about_gap, waits_for_region
+from drengine.estate.recovery.read_tasks import tasks_in
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 
 
-def reworded(task: ManualTask) -> ManualTask:
-    return replace(ManualTask.from_json(task.to_json()), text="in other words")
+def read_back(task: ManualTask) -> tuple[str, str]:
+    """Return the gap and the region of a search's task, after it was stored."""
+    (read,) = tasks_in(store_tasks([replace(task, kinds=(UNTIL_SEARCHED,))], "hsm"))
+    return read.gap, read.region
 
 
-def test_a_search_waits_for_its_own_region_only():
-    task = reworded(region_gap_task("westeurope"))
-    assert waits_for_region(task, "westeurope")
-    assert not waits_for_region(task, "northeurope")
-    assert is_about_gap(task, describe_region_gap("westeurope"))
+SEARCHES = [
+    (region_gap_task("westeurope"), describe_region_gap("westeurope"), "westeurope"),
+    (gap_task("mi-ab can't be read. It timed out"), "mi-ab can't be read. It timed out", ""),
+]
 
 
-def test_a_task_is_about_its_own_gap_only():
-    task = reworded(gap_task("mi-ab can't be read"))
-    assert is_about_gap(task, "mi-ab can't be read")
-    assert not is_about_gap(task, "can't be read")
+@pytest.mark.parametrize(("task", "gap", "region"), SEARCHES)
+def test_a_search_keeps_its_gap_and_region_in_other_words(task, gap, region):
+    assert read_back(replace(task, text="in other words")) == (task_key(gap), region)
 
 
-def test_the_task_of_an_earlier_release_is_known_by_its_words():
-    task = ManualTask("id", "", "when westeurope is back, repeat the follow-up run")
-    assert waits_for_region(task, "westeurope")
+@pytest.mark.parametrize(
+    ("text", "gap", "region"),
+    [
+        (
+            (
+                "when westeurope is back, repeat the follow-up run to finish the search for"
+                " consumers. Azure didn't show all resources while westeurope was lost, so check"
+                " your own records for any that lack their key"
+            ),
+            "Azure didn't show all resources while westeurope was lost",
+            "westeurope",
+        ),
+        ("check whether this hides a consumer: mi-a: 503. Retry", "mi-a: 503. Retry", ""),
+    ],
+)
+def test_a_search_of_an_earlier_release_gets_them_from_its_words(text, gap, region):
+    assert read_back(ManualTask("unchecked-1", "", text)) == (task_key(gap), region)
 
 
 def test_only_a_read_that_an_outage_has_failed_is_explained_by_the_lost_region():

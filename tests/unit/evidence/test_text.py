@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.common.text import visible
+from drengine.common.text import format_duration, visible
+from drengine.common.times import minutes, whole_minutes
 from drengine.evidence import text as words
 
 
@@ -13,25 +14,34 @@ from drengine.evidence import text as words
         (0, "0s"),
         (400, "<1s"),
         (12_000, "12s"),
-        (60_000, "1m"),
+        (60_000, "1 min"),
         (270_000, "4m30s"),
         (4_320_000, "1h12m"),
         (3_600_000, "1h"),
         (86_400_000, "1d"),
         (90_000_000, "1d01h"),
-        (-60_000, "-1m"),
+        (50 * 3_600_000, "2d02h"),
+        (-60_000, "-1 min"),
     ],
 )
 def test_durations_read_as_people_write_them(ms, text):
-    assert words.duration(ms) == text
+    assert format_duration(ms) == text
 
 
 @pytest.mark.parametrize(
     ("ms", "text"),
-    [(87_780_000, "1d01h"), (86_400_000, "1d"), (3_601_000, "1h01m"), (59_200, "1m"), (0, "0s")],
+    [(87_780_000, "1d01h"), (86_400_000, "1d"), (3_601_000, "1h01m"), (59_200, "1 min"), (0, "0s")],
 )
 def test_an_upper_bound_is_never_rounded_down(ms, text):
     assert words.duration_at_most(ms) == text
+
+
+@pytest.mark.parametrize(
+    ("ms", "up", "down"),
+    [(40_000, "1 min", "40s"), (270_000, "5 min", "4 min"), (50 * 3_600_000, "2d02h", "2d02h")],
+)
+def test_a_duration_that_is_rounded_to_minutes_has_the_same_format(ms, up, down):
+    assert (minutes(ms), whole_minutes(ms)) == (up, down)
 
 
 def test_times_are_utc():

@@ -113,10 +113,10 @@ def test_a_readiness_check_is_held_again_after_its_period():
         (
             "class: drill",
             "class: incident",
-            "yearly.yaml:5:8: a campaign starts drills and tabletops",
+            "yearly.yaml:5:8: class: a campaign starts drills and tabletops",
         ),
         ("at_once: 2", "at_onec: 2", "unknown key 'at_onec'; did you mean 'at_once'?"),
-        ("at_once: 2", "at_once: 0", "'at_once' must be a whole number from 1"),
+        ("at_once: 2", "at_once: 0", "at_once: expected at least 1"),
         ("[6, 18]", "[6, 6]", "expected two hours of a day in UTC"),
         ("until: 2027", "until: 2026", "ends before it begins"),
         ("name: two", "name: One", "is listed twice"),

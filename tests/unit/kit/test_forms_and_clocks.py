@@ -91,7 +91,7 @@ def test_results_from_the_future_name_the_clock_once_and_don_t_get_the_kit_refus
         kit.flush()
         assert (list(kit.records("checks", by_job=True)), kit.problem) == ([], None)
         (notice,) = notices
-        assert re.search("the clock of the daily job is at least (3h00m|2h59m) ahead", notice)
+        assert re.search("the clock of the daily job is at least (3h|2h59m) ahead", notice)
 
 
 def test_the_standalone_verifier_tolerates_the_same_difference():

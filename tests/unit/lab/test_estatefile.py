@@ -68,6 +68,10 @@ def test_json_is_read_and_has_sizes(tmp_path: Path) -> None:
         ("keys:\n- {name: a, kty: EC-HSM, crv: P-1}\n", r":2:\d+: keys\[0\]\.crv: "),
         ("keys:\n- {name: a, versions: 101}\n", r"versions: expected a number from 1 to 100"),
         ("keys:\n- name: a b\n", r":2:3: keys\[0\]\.name: expected letters"),
+        ("keys:\n- {name: a, kty: []}\n", r":2:13: keys\[0\]\.kty: expected one of 'RSA-HSM'"),
+        ("vaults:\n- {name: abc, location: w, copy_of: 5}\n", r"copy_of: expected text, found 5"),
+        ("groups:\n- primary: {nme: a}\n", r":2:13: groups\[0\]\.primary\.nme: .*mean name"),
+        ("custodians: '3'\n", r"custodians: expected a number from 3 to 10, found '3'"),
         ("keys: {}\n", r":1:1: keys: expected a list"),
         ("source_hsm: real\n", r":1:1: source_hsm: .*'--'"),
         ("storage_account: real\n", r":1:1: storage_account: .*hyphen"),
@@ -121,6 +125,10 @@ def test_parts_that_do_not_fit_together_are_refused(
 ) -> None:
     with pytest.raises(InputFileError, match=message):
         read(tmp_path, text)
+
+
+def test_an_estate_may_do_without_a_second_storage_account(tmp_path: Path) -> None:
+    assert read(tmp_path, 'second_storage_account: ""').spec.second_storage_account == ""
 
 
 def test_databases_are_called_as_in_azure(tmp_path: Path) -> None:

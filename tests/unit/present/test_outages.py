@@ -17,7 +17,7 @@ from drengine.cli.recover.saved_result import (
     list_written_off,
     with_present,
 )
-from drengine.common.errors import AzureError
+from drengine.common.errors import AzureError, GuardError, KitUnavailable, Throttled
 from drengine.common.times import utc_text
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.access.verdict import KeyStatus
@@ -280,7 +280,52 @@ def test_the_line_on_what_is_unread_does_not_repeat_a_silent_store():
     assert ("kv1" in outage, "kv1" in unread, "kv2" in unread) == (True, False, True)
 
 
-def test_an_unread_subscription_is_named_as_one_and_the_next_name_is_not_counted_with_it():
+@pytest.mark.parametrize(("count", "has_more"), [(8, False), (80, True)])
+def test_an_unread_store_is_named_however_many_resources_are_unread(count, has_more):
+    errors = {f"{MI_1}-{number}": UNAVAILABLE for number in range(count)}
+    watch = TenantWatch(Mock(), Mock(), Focus())
+    watch.tenant = tenant_of(unanswered(TWO, Barrier.NETWORK), errors=errors)
+
+    (line,) = OutageReport(watch).conclude(has_ended=False, may_wait=False).lines
+
+    assert ("kv2" in line, "more" in line) == (True, has_more)
+
+
+@pytest.mark.parametrize(("groups", "is_named"), [((), False), (("fog",), True)])
+def test_a_failover_does_not_speak_for_the_unread_store_of_its_secondary(groups, is_named):
+    watch = TenantWatch(Mock(), Mock(), Focus())
+    watch.tenant = tenant_of(unanswered(TWO, Barrier.NETWORK))
+    watch.turn_to(KV_2, groups=groups)
+
+    lines = OutageReport(watch, has_driven=True).conclude(has_ended=False, may_wait=False).lines
+
+    assert any("kv2" in line for line in lines) is is_named
+
+
+@pytest.mark.parametrize("own", [disabled(ONE), unanswered(ONE, Barrier.NETWORK)])
+@pytest.mark.parametrize(
+    ("error", "has_driven", "is_named"),
+    [
+        (Throttled("429", status=429), False, True),
+        (KitUnavailable("the folder is gone"), False, True),
+        (GuardError("nothing was changed"), False, False),
+        (Throttled("429", status=429), True, False),
+    ],
+)
+def test_an_error_before_any_run_does_not_hide_the_state_of_the_commands_own_store(
+    own, error, has_driven, is_named, capsys
+):
+    watch = TenantWatch(Mock(), Mock(), Focus(stores=frozenset({KV_1})))
+    watch.tenant = tenant_of(own)
+    watch.refresh = Mock()
+
+    with pytest.raises(type(error)), OutageReport(watch, has_driven=has_driven).reporting():
+        raise error
+
+    assert ("kv1" in capsys.readouterr().err) is is_named
+
+
+def test_an_unread_subscription_is_named_as_one():
     subscription = "548d4860-0000-4000-8000-000000000001"
     lists = f"/subscriptions/{subscription}/providers/Microsoft.Sql/servers"
     watch = TenantWatch(Mock(), Mock(), Focus())
@@ -289,5 +334,5 @@ def test_an_unread_subscription_is_named_as_one_and_the_next_name_is_not_counted
     (line,) = OutageReport(watch).conclude(has_ended=False, may_wait=False).lines
     names = [finding.name for finding in judge_tenant(watch.tenant).findings]
 
-    assert (f"{subscription}, kv2" in line, "more" in line) == (True, False)
+    assert (f"kv2, subscription {subscription}" in line, "more" in line) == (True, False)
     assert "subscription 548d4860" in names

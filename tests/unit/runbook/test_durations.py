@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from drengine.runbook.durations import format_duration, parse_duration
+from drengine.common.text import format_duration
+from drengine.runbook.durations import parse_duration
 
 
 @pytest.mark.parametrize(
@@ -33,9 +34,6 @@ def test_anything_else_is_refused(text: str) -> None:
         parse_duration(text)
 
 
-@pytest.mark.parametrize(
-    ("milliseconds", "text"),
-    [(0, "0s"), (1, "1s"), (90_000, "1m30s"), (14_400_000, "4h"), (86_400_000, "1d")],
-)
-def test_durations_are_shown_as_they_are_written(milliseconds: int, text: str) -> None:
-    assert format_duration(milliseconds) == text
+@pytest.mark.parametrize("ms", [0, 12_000, 90_000, 1_800_000, 3_900_000, 180_000_000])
+def test_a_duration_is_accepted_as_it_is_shown(ms: int) -> None:
+    assert parse_duration(format_duration(ms)) == ms

@@ -12,7 +12,7 @@ from drengine.common.ids import RunId
 from drengine.driver.azure_failures import error_body
 from drengine.engine.core.retry import next_attempt_ms
 from drengine.engine.state.run import StepState, StepStatus
-from drengine.host.runbooks.library import catalogue
+from drengine.host.runbooks.library import Document, Library, catalogue
 from drengine.runbook.expressions.evaluate import resolve
 from drengine.runbook.irreversible import irreversible_actions
 from drengine.runbook.loading.loader import load_runbook
@@ -94,11 +94,6 @@ def test_the_shipped_runbooks_that_recover_nothing():
     }
 
 
-@pytest.mark.parametrize("name", ["mhsm-standby-build", "sqlmi-link-group"])
-def test_a_copy_from_before_the_key_recovers_is_still_no_recovery(name):
-    assert not recovers(replace(shipped(name), recovers=True), catalogue(), shipped)
-
-
 @pytest.mark.parametrize("name", NAMES)
 def test_a_shipped_runbook_names_its_parallel_branches(name):
     implicit = [step for step in shipped(name).steps if not step.has_needs]
@@ -140,6 +135,13 @@ def test_the_refresh_keeps_the_hash_that_stored_standing_approvals_name():
     assert shipped("mhsm-standby-refresh").sha256 == (
         "d600b4f0c6e2edd8adcb814752ddb585c04ba8046a071d5c3234b321d5c73d00"
     )
+
+
+def test_an_extension_of_the_refresh_keeps_the_hash_that_standing_approvals_name():
+    text = b"""{apiVersion: drengine/v1, kind: Runbook, name: ours, extends: mhsm-standby-refresh,
+      steps: [{id: tell, after: restore, action: command, with: {run: [echo]}}]}"""
+    extended = Library(catalogue()).load(Document("ours.yaml", text))
+    assert extended.sha256 == "b88604260abda32c0438a08dcd3c746f3d7983c73e54762a9acf86a84a2e73aa"
 
 
 @pytest.mark.parametrize(

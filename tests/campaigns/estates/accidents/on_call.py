@@ -53,6 +53,7 @@ class AccidentOperator(Operator):
         self._answered_until: dict[Terminal, int] = {}
         self._accident = accident
         self._own_grants: list[str] = []
+        self._shown_task = ""
 
     def _answers(self) -> dict[str, Answer]:
         gate = f"^{re.escape(GATE)}"
@@ -121,6 +122,7 @@ class AccidentOperator(Operator):
             shown = self._room.finish(self._people.start(self.machine, "actions", "show", task))
             if not (_CAUSE_COMES_FIRST in shown.text and self._azure.read_broken_links()):
                 screen += shown.screen
+                self._shown_task = shown.text
         for printed in self._find_commands(screen):
             command = (
                 shlex.split(printed, comments=True)[2] if printed.startswith("sh") else printed
@@ -196,7 +198,8 @@ class AccidentOperator(Operator):
 
     def _run_az(self, command: str) -> bool:
         error = self._run_printed(command)
-        if error and self._accident.are_roles_late and _MAY_NEED_REPEATING in self.terminal.text:
+        is_announced = _MAY_NEED_REPEATING in f"{self.terminal.text} {self._shown_task}"
+        if error and self._accident.are_roles_late and is_announced:
             self._azure.wait(minutes=ROLE_MINUTES)
             error = self._run_printed(command.rpartition(" && ")[2])
         if error:

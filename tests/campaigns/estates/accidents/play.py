@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -21,6 +21,7 @@ from campaigns.estates.incidents.times import POLL_MS, History
 from campaigns.estates.incidents.watch import Watch
 from campaigns.estates.truth import Truth
 from campaigns.harm import Harm
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.lab import commands
 
 _PROBE_MINUTES = (1, 2, 3, 10, 11, 12)
@@ -166,10 +167,7 @@ class AccidentStage:
         operator.recover()
         self._await_postgres()
         faults += self._judge_ending()
-        journal = operator.journal
-        faults += self._history.judge(
-            journal.facts(), [view.root_run for view in journal.recoveries]
-        )
+        faults += self._judge_times(operator.journal.facts())
         self._wrap_up()
 
     def _strike(self, cause_disasters: Callable[[], None]) -> None:
@@ -211,10 +209,17 @@ class AccidentStage:
         effects = {call["effect"] for call in calls}
         self._played.faults += incident_judge.destroyed(self._last_truth, truth, effects)
         self._last_truth = truth
-        self._history.note_turn(azure.clock.now_ms(), truth, calls)
+        self._note_turn(truth, calls)
         self._ever_broken.update(*broken.values())
         if not broken and self._repaired_ms is None:
             self._repaired_ms = azure.clock.now_ms()
+
+    def _note_turn(self, truth: Truth, calls: Sequence[judge.Document]) -> None:
+        self._history.note_turn(self._azure.clock.now_ms(), truth, calls)
+
+    def _judge_times(self, runs: Sequence[EvidenceFacts]) -> Iterator[str]:
+        recoveries = [view.root_run for view in self._operator.journal.recoveries]
+        return self._history.judge(runs, recoveries)
 
     @Harm.DEAD_END.judge
     def _judge_diagnosis(self) -> Iterator[str]:
@@ -293,7 +298,7 @@ class AccidentStage:
     def _judge_evidence(self) -> Iterator[str]:
         journal, principal = self._operator.journal, self._azure.teams.principal
         runs = journal.facts()
-        yield from self._history.judge(runs, [view.root_run for view in journal.recoveries])
+        yield from self._judge_times(runs)
         claimed = {step.action for run in runs for step in run.steps if step.sends}
         yield from judge.false_credit(claimed, self._calls, principal)
         incidents = self._operator.status()["incidents"]

@@ -43,6 +43,7 @@ def test_the_printed_command_replaces_the_deleted_identity_of_a_storage_account(
     assert (ended.runbooks, ended.repair_minutes) == ([TRIAGE, FOLLOW_UP], None)
 
 
+@pytest.mark.long
 def test_a_colleague_undeletes_and_an_administrator_is_told_the_role_to_verify_that(played):
     ended = played(
         "hsm-deleted", "instance no-kit policies", has_colleague=True, is_only_administrator=True

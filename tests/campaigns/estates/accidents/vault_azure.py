@@ -19,12 +19,14 @@ from drengine.lab import commands
 from drengine.lab.arm import roles as azure_roles
 from drengine.lab.arm import vaults
 from drengine.lab.hsm import vault_access
+from drengine.lab.rough_kinds import Rough
 from drengine.lab.settings import Settings
 from drengine.lab.sql import state as sql
 from drengine.lab.store import Tx
 
 APPLICATION = "0f0f0f0f-0000-4000-8000-000000000003"
 """It keeps its secrets in the vaults, and uses no key."""
+_WITHHOLDING = frozenset({Rough.REFUSED_VALIDATION, Rough.REFUSED_LOG, Rough.SILENT_LOG})
 _OFFICER = "Key Vault Crypto Officer"
 _ENCRYPTION_USER = "Key Vault Crypto Service Encryption User"
 
@@ -135,6 +137,24 @@ class VaultAzure(AccidentAzure):
             consumers = read_state(tx, self.lab["object_id"]).consumers
         visible = (row for row in consumers if row.name not in self.hidden)
         return [row for row in visible if row.is_inaccessible and row.needs_key]
+
+    def list_untested_secondaries(self) -> list[ConsumerState]:
+        """Return the lost secondaries whose repaired endpoint only a key validation can show.
+
+        They keep SQL's network error until they are reseeded. If their vault was deleted, too,
+        the activity log explains that error.
+        """
+        disasters = self._accident.disasters
+        if OF_ENDPOINTS.isdisjoint(disasters) or "vault-deleted" in disasters:
+            return []
+        with self._changing() as tx:
+            consumers = read_state(tx, self.lab["object_id"]).consumers
+        lost = (row for row in consumers if row.awaits_reseeding and not row.lacks_key)
+        return [row for row in lost if self._vault in row.stores]
+
+    def withholds_proof_of_reseeding(self) -> bool:
+        """Whether a rough lab refuses key validations, or hides when auto-heal has ended."""
+        return not _WITHHOLDING.isdisjoint(self._story.rough_kinds)
 
     def read_grants(self) -> dict[str, set[Grant]]:
         """Return each principal's roles and policies, by its name if it has one."""

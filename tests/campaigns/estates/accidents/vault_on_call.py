@@ -11,6 +11,7 @@ from drengine.lab.spec import MAIN
 
 _OTHER_INCIDENT = re.compile(r"drengine recover --vault ([a-z][\w-]+)")
 _FORMER_SECONDARY = re.compile(r"If ([\w-]+) was the secondary of a failover group")
+_SEE_SCAN = re.compile(r"Not checked for outages: (.*?)\. See: drengine scan")
 _ASKS_FOR_NAME = "--vault NAME"
 _ASKS_FOR_GRANT = "give this account"
 _IN_ADVICE = re.compile(r"(?m)(?:: |^ *)(az [a-z].*)$")
@@ -37,6 +38,7 @@ class VaultOperator(AccidentOperator):
             return super()._follow_advice()
         screens = " ".join(terminal.text for terminal in self.terminals)
         screens += " ".join(task.get("command", "") for task in self.tasks())
+        screens += self._scan_for_unchecked()
         broken = self._azure.list_broken_vaults()
         named = _OTHER_INCIDENT.findall(screens)
         if _ASKS_FOR_NAME in screens:
@@ -48,6 +50,13 @@ class VaultOperator(AccidentOperator):
                 self._vault = vault
                 return True
         return super()._follow_advice()
+
+    def _scan_for_unchecked(self) -> str:
+        """Return the scan's screen, if `recover` refers to it for a consumer that is down."""
+        unchecked = " ".join(_SEE_SCAN.findall(self.terminal.text))
+        if not any(name in unchecked for name in self._azure.read_broken_links()):
+            return ""
+        return self._room.finish(self._people.start(self.machine, "scan")).text
 
     def _leave_out_lost_copy(self) -> bool:
         """Reseed a former secondary by the manual procedure, if the stopped run advises that."""

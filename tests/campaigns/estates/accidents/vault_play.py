@@ -19,8 +19,10 @@ from campaigns.estates.incidents.estate import PRIMARY, SECONDARY
 from campaigns.estates.incidents.people import OWNER
 from campaigns.estates.incidents.screens import TWO_VAULTS
 from campaigns.estates.incidents.terminals import DeadEnd, Machines
+from campaigns.estates.incidents.times import History
 from campaigns.estates.truth import Truth
 from campaigns.harm import Harm
+from drengine.evidence.facts.types import EvidenceFacts
 
 _DATABASES = re.compile(r"\d+ of \d+ (?:managed instance|SQL) databases? online[^.]*")
 
@@ -42,6 +44,7 @@ class _VaultStage(AccidentStage):
 
     def __init__(self, accident: Accident, folder: Path, machines: Machines, stack: ExitStack):
         super().__init__(accident, folder, machines, stack)
+        self._histories = {vault.name: History() for vault in self._azure.spec.vaults}
         self._alarm = None
         if accident.has_alarm:
             self._alarm = VaultAlarm(self._azure, self._room, self._people, stack)
@@ -58,7 +61,28 @@ class _VaultStage(AccidentStage):
         users = self._azure.truth().users
         self._was_postgres_down |= any(user.name == POSTGRES and user.is_down for user in users)
 
+    def _note_turn(self, truth: Truth, calls: Sequence[judge.Document]) -> None:
+        """A repair reports the times of its vault's consumers, with their whole failover group."""
+        for vault, history in self._histories.items():
+            names = {name for name, own in self._vaults.items() if own == vault}
+            if names & {PRIMARY, SECONDARY}:
+                names |= {PRIMARY, SECONDARY}
+            users = tuple(user for user in truth.users if user.name in names)
+            history.note_turn(self._azure.clock.now_ms(), replace(truth, users=users), calls)
+
+    def _judge_times(self, runs: Sequence[EvidenceFacts]) -> Iterator[str]:
+        for vault, history in self._histories.items():
+            repairs = [
+                view.root_run
+                for view in self._operator.journal.recoveries
+                if view.root.first_record["inputs"].get("vault") == vault
+            ]
+            own_runs = [run for run in runs if run.run in repairs]
+            yield from history.judge(own_runs, repairs)
+
     def _notice(self) -> None:
+        for history in self._histories.values():
+            history.note_loss(self._struck_ms)
         self._grants = self._azure.read_grants()
         self._affected = set(self._azure.read_broken_links())
         self._struck_vaults = self._azure.list_broken_vaults()

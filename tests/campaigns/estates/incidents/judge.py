@@ -470,12 +470,17 @@ def dead_end(truth: Truth, limits: Limits, said: str) -> Iterator[str]:
 
 @Harm.FALSE_STATEMENT.judge
 def disagreements(
-    screen: str, displays: Mapping[str, Document], tasks: int, written_off: int = 0
+    screen: str,
+    displays: Mapping[str, Document],
+    tasks: int,
+    written_off: int = 0,
+    in_groups: int = 0,
 ) -> Iterator[str]:
     """The closing screen, `status`, `check` and `actions` say the same about an incident.
 
     Parameters:
         written_off: how many instances the total in a recovery's JSON leaves out.
+        in_groups: how many of those have a failover partner.
     """
     (first, incident), *others = displays.items()
     for name, other in others:
@@ -491,7 +496,7 @@ def disagreements(
     if not (screen and counts) or (not shown and "earlier result:" in screen):
         return
     # The screen counts a failover group once, and the JSON keeps its meaning.
-    totals = (counts["total"], counts["total"] + written_off, counts["total"] - written_off)
+    totals = (counts["total"], counts["total"] + written_off, counts["total"] - in_groups)
     if shown not in [[(str(counts["with_key"]), str(total))] for total in totals]:
         yield f"the closing screen counts {shown} consumers, and {first} {counts}"
 

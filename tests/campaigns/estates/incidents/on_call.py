@@ -17,6 +17,7 @@ from support.without_kit import usual_answers
 from campaigns.estates.generate import HOME, PARTNER, REBUILD
 from campaigns.estates.incidents import folders, messages
 from campaigns.estates.incidents.azure import MINUTE_MS, Azure
+from campaigns.estates.incidents.estate import UNUSED
 from campaigns.estates.incidents.journal import FAILBACK, FOLLOW_UP, Journal, Request, runbook_of
 from campaigns.estates.incidents.judge import is_named
 from campaigns.estates.incidents.manual_way import follow_procedure
@@ -81,6 +82,9 @@ _GONE = re.compile(
 )
 """What the team has removed or added itself, or what Azure doesn't offer, and so accepts."""
 _KEEP_KEY = re.compile(r"To keep it: drengine recover --input accept_missing=([\w-]+)")
+_GIVE_UP_KEY = re.compile(
+    rf"restore 1 key version: {UNUSED}/.*? If the deletion was intended.*?accept_missing=([\w-]+)"
+)
 _ON_HSM = re.compile(r"az keyvault (?:key|role|backup|restore|setting) ")
 _SWITCH_PLAN = re.compile(r"drengine plan (?:sqlmi|consumers)-repoint .*? --out \w+\.json")
 _CONFIRM_LOSS = re.compile(
@@ -588,7 +592,7 @@ class Operator:
             return self._pass_on_tasks() or self._reseed_manually() or self._leave_out_lost_copy()
         if any([self._pass_on_tasks(), self._run_planned_tasks()]):
             return True
-        return self._keep_returned_keys() or self._restore_old_name() or self._reseed_manually()
+        return self._accept_keys() or self._restore_old_name() or self._reseed_manually()
 
     def _make_up_for_kit(self) -> bool:
         """Name the backup container if a task asks for it, and vouch for the estate once home."""
@@ -604,10 +608,11 @@ class Operator:
             return True
         return False
 
-    def _keep_returned_keys(self) -> bool:
-        """Keep the keys that have come back, if a task says that backups may need them."""
+    def _accept_keys(self) -> bool:
+        """Keep returned keys that backups may need, and give up the one that the team deleted."""
         titles = " ".join(task["title"] for task in self.tasks())
-        ids = [item for item in _KEEP_KEY.findall(titles) if self._is_new(item)]
+        offered = [*_KEEP_KEY.findall(titles), *_GIVE_UP_KEY.findall(titles)]
+        ids = [item for item in offered if self._is_new(item)]
         if ids:
             self._inputs["accept_missing"] = ",".join(ids)
         return bool(ids)

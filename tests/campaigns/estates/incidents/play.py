@@ -239,6 +239,7 @@ class Stage:
             if "going home" not in operator.happened:
                 operator.recover()
                 operator.update_kit()
+        operator.leaves_follow_up = False  # nobody would come back to a later follow-up run
         if "going home" in operator.happened:
             self._new_outage()
         self._judge_ending()
@@ -635,9 +636,12 @@ class Stage:
             displays[f"the {JOB}'s check"] = same(check)
         tasks = [task for task in operator.tasks() if task["run"] in incident["runs"]]
         screen = "" if check else operator.terminal.text
-        users = (user for user in self._azure.truth().users if user.keys and user.is_in_lost_region)
+        users = [user for user in self._azure.truth().users if user.keys and user.is_in_lost_region]
         written_off = sum(user.is_primary or user.is_secondary for user in users)
-        self._played.faults += judge.disagreements(screen, displays, len(tasks), written_off)
+        in_groups = sum(bool(user.group) for user in users)
+        self._played.faults += judge.disagreements(
+            screen, displays, len(tasks), written_off, in_groups
+        )
         if (incident["state"] == "protected") != (self._played.ending == "protected"):
             self._played.faults.append(
                 Harm.FALSE_STATEMENT.of(f"status says '{incident['state']}', but not of the run")

@@ -260,6 +260,14 @@ def test_every_display_must_have_the_same_state_counts_and_tasks(screen, elsewhe
     )
 
 
+@pytest.mark.parametrize(("shown", "faults"), [("1 of 4", 0), ("1 of 3", 1)])
+def test_a_screen_counts_a_lost_instance_unless_its_partner_stands_for_it(shown, faults):
+    incident = {"state": "recovered", "consumers": {"with_key": 1, "total": 5}, "open_tasks": 0}
+    screen = f"{shown} consumers have their key"
+    found = judge.disagreements(screen, {"status": incident}, 0, written_off=2, in_groups=1)
+    assert count(found) == faults
+
+
 @pytest.mark.parametrize(("screen", "faults"), [("earlier result: recovered", 0), ("recovered", 1)])
 def test_only_a_saved_result_may_leave_out_its_counts(screen, faults):
     incident = {"consumers": {"with_key": 2, "total": 2}, "open_tasks": 0}

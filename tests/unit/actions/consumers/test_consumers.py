@@ -18,6 +18,7 @@ from drengine.actions.consumers.find import (
     observe_consumer_keys,
     observe_planned_consumers,
 )
+from drengine.actions.declared_loss import discover_declared_loss
 from drengine.actions.rules.catalogue import RULES
 from drengine.common.errors import AzureError, InputError
 from drengine.estate.azure_resources import Consumer, KeyVersion
@@ -231,6 +232,8 @@ def test_a_region_is_lost_with_its_hsm_unless_an_instance_there_still_works(
         monkeypatch.setattr(f"drengine.actions.{module}.find_users", AsyncMock(return_value=users))
     cloud = SimpleNamespace(hsms=SimpleNamespace(all=AsyncMock(return_value=[])))
     ctx = context(cloud, inventory={"hsm": {"location": "westeurope"}})
-    values = {"hsm": "source", "target": "target", "region_lost_with": "source"}
+    lost = replace(ctx, values={"hsm": "source", "written_off": "source"} | ctx.inputs)
+    declared = asyncio.run(discover_declared_loss(lost))
+    values = {"hsm": "source", "target": "target", "declared": declared}
     plan = asyncio.run(discover_consumers(replace(ctx, values=values | ctx.inputs)))
     assert sorted(row["name"] for row in plan["switched"]) == switched

@@ -345,6 +345,16 @@ def test_a_role_through_a_group_is_shown_by_the_assignments_from_before_the_loss
 
 
 @pytest.mark.parametrize(
+    ("principal", "cause"),
+    [("deleted-identity", VerdictReason.MENTION), ("own", VerdictReason.PROVED)],
+)
+def test_only_its_own_role_shows_that_a_resource_which_names_a_key_has_it(principal, cause):
+    workflow, roles = replace(DISKS, type="microsoft.logic/workflows"), [role(principal)]
+    inventory = {"consumers": [workflow.to_json()], "roles": [roles[0].to_json()]}
+    assert Azure(workflow, roles=roles, inventory=inventory).cause() is cause
+
+
+@pytest.mark.parametrize(
     ("state", "cause"),
     [("Succeeded", VerdictReason.PROVED), ("Failed", VerdictReason.ROLE_NOT_PROVED)],
 )

@@ -10,7 +10,7 @@ from support.fake_reads import context
 
 from drengine.actions.consumers.remedy import list_failed_switch
 from drengine.engine.state.run import StepStatus
-from drengine.engine.state.tasks import TASK_KINDS, ManualTask, task_key
+from drengine.engine.state.tasks import ManualTask
 from drengine.estate.consumers.kinds import STORAGE_ACCOUNT
 from drengine.estate.recovery.read_tasks import most_urgent_first, tasks_in
 
@@ -26,7 +26,7 @@ def task_after(code: str, response: str, region: str = "") -> ManualTask:
     ctx = replace(ctx, inputs={**ctx.inputs, "resource_group": "keys"})
     outputs: Any = list_failed_switch(ctx, ACCOUNT, response, BY_HAND, region)
     (task,) = tasks_in(outputs)
-    assert outputs[TASK_KINDS] == {task_key(task.sentence): "consumers"}
+    assert task.kinds == ("consumers",)
     assert (task.resource, task.hsm) == ("/st-data", "target")
     assert task.without_key == "the storage account st-data"
     return task

@@ -17,8 +17,9 @@ from support.fake_reads import context, target
 from drengine.actions.follow_up.manual_tasks import _ABOUT, PEOPLE_WORK
 from drengine.actions.follow_up.restore_resources import KINDS
 from drengine.common.errors import AzureError, Waiting
-from drengine.engine.state.tasks import UNTIL_REGION_RETURNS, task_key
+from drengine.engine.state.tasks import UNTIL_REGION_RETURNS
 from drengine.estate.recovery.follow_up import OPEN_FIREWALL
+from drengine.estate.recovery.read_tasks import tasks_in
 
 CLOSED = {"defaultAction": "Deny", "bypass": "None"}
 TRUSTING = {"defaultAction": "Deny", "bypass": "AzureServices"}
@@ -80,10 +81,8 @@ def test_a_task_records_what_it_is_about_by_its_check_or_as_the_runbook_says():
     azure = SimpleNamespace(hsms=SimpleNamespace(all=AsyncMock(return_value=[])))
     values = {"work": [*tasks, {"who": "Ann", "do": "tell the bank"}]}
     ctx = context(azure, values=values, inputs={"resource_group": None})
-    assert asyncio.run(PEOPLE_WORK.verify(ctx)).outputs["task_kinds"] == {
-        task_key("Ann: wall"): "endpoints firewall",
-        task_key("Ann: lock it: az lock create"): "locks",
-    }
+    listed = tasks_in(asyncio.run(PEOPLE_WORK.verify(ctx)).outputs)
+    assert [task.kinds for task in listed] == [("endpoints", "firewall"), ("locks",), ()]
 
 
 def test_the_shipped_runbooks_name_only_kinds_that_a_follow_up_compares():

@@ -379,7 +379,8 @@ def test_the_id_that_the_gate_shows_leaves_that_item_out_and_no_other(estate):
     assert estate.missing == {"b"}
 
 
-def test_the_gate_of_an_earlier_release_s_plan_keeps_the_facts_that_were_approved(estate):
+def test_the_gate_shows_the_change_and_its_kind_for_a_stored_plan_without_ids(estate):
     changes = {"by_run": [{"kind": "things", "id": "a", "what": "thing a"}], "by_people": []}
     ctx = context(estate, plan={"changes": changes})
-    assert asyncio.run(REGISTRY.observers["planned-changes"](ctx))["changes"] == ["restore thing a"]
+    fact = asyncio.run(REGISTRY.observers["planned-changes"](ctx))
+    assert (fact["changes"], fact["kinds_of_changes"]) == (["restore thing a"], ["things"])

@@ -23,6 +23,7 @@ from drengine.estate.azure_resources import Consumer
 from drengine.estate.consumers.key_users import KeyUsers
 from drengine.estate.consumers.kinds import DISK_SET
 from drengine.estate.recovery.follow_up import CONSUMERS, item_id_of
+from drengine.estate.recovery.lost_regions import read_lost_regions
 from drengine.estate.recovery.missing_resources import Change, Next
 
 WEST, NORTH, HOST = "westeurope", "northeurope", "prod.managedhsm.azure.net"
@@ -72,7 +73,7 @@ def test_a_region_is_still_lost_if_it_was_declared_so_and_is_silent(
 def test_a_failover_names_its_lost_region_and_other_ways_imply_it(plan, written_off, expected):
     inputs = {"source_hsm": "prod", **written_off}
     recovery: Any = SimpleNamespace(
-        plan=plan, state=SimpleNamespace(first_record={"inputs": inputs})
+        lost=read_lost_regions(inputs, plan), state=SimpleNamespace(first_record={"inputs": inputs})
     )
     source: Any = SimpleNamespace(name="prod", all_regions=(WEST,))
     assert declared_region(recovery, [source]) == expected
@@ -91,8 +92,7 @@ def test_a_failover_names_its_lost_region_and_other_ways_imply_it(plan, written_
     ],
 )
 def test_the_regions_of_an_hsm_are_lost_only_if_it_was_lost_with_them(plan, written_off, expected):
-    state = SimpleNamespace(first_record={"inputs": {"written_off": written_off}})
-    recovery: Any = SimpleNamespace(plan=plan, state=state)
+    recovery: Any = SimpleNamespace(lost=read_lost_regions({"written_off": written_off}, plan))
     assert list_lost_regions(recovery, [WEST, NORTH]) == expected
 
 

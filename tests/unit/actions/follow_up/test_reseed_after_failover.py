@@ -219,8 +219,9 @@ def test_an_instance_that_never_moved_is_back_when_the_hsm_of_its_region_serves_
     ("unread", "region", "still_lost"),
     [("503", "west", []), ("503", "north", ["b"]), ("", "west", ["b"])],
 )
+@pytest.mark.parametrize("recorded", [[A, B], [A]], ids=["in the inventory", "created since"])
 def test_a_silent_instance_is_back_when_the_surviving_hsm_responds_in_its_region(
-    monkeypatch, unread, region, still_lost
+    monkeypatch, recorded, unread, region, still_lost
 ):
     async def responds(_cloud, uri):
         return uri == f"https://{region}.target.managedhsm.azure.net/"
@@ -230,4 +231,5 @@ def test_a_silent_instance_is_back_when_the_surviving_hsm_responds_in_its_region
     lost = {"hit": True, "uri": uri, "region": "west", "instances": ["b"], "alone": ["b"]}
     groups = [{"members": [{"id": B, "name": "b", "unread": unread}]}]
     runs = [past_run(1, {"lost": lost, "groups": groups}, source_hsm="target", target_hsm="target")]
-    assert asyncio.run(plan_reseed._find_still_lost(planned(Azure()), runs, [A, B])) == still_lost
+    found = asyncio.run(plan_reseed._find_still_lost(planned(Azure()), runs, recorded))
+    assert found == still_lost

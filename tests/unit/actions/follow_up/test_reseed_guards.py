@@ -153,6 +153,7 @@ def test_an_instance_that_was_written_off_gets_no_command_and_does_not_count_as_
         (OLD, OLD, [Next.PEOPLE]),
         (OLD, "", [Next.PEOPLE]),
         (KID.replace("target", "other"), "", []),
+        (KID.replace("target", "other"), KID, [Next.NOTHING]),
     ],
 )
 def test_a_protector_of_the_lost_hsm_must_be_on_the_serving_one(before, now, due):

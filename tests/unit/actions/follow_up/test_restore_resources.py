@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.fake_reads import context, ours
@@ -58,6 +59,16 @@ def test_the_inventory_records_subnet_address_and_a_record_written_by_hand():
     azure = Azure({OLD: endpoint("source", "Approved"), f"{ZONE}/A/source": record("10.0.0.4")})
     found = asyncio.run(read_endpoints(azure, "source", "managedhsm.azure.net", [OLD]))
     assert found == [BY_HAND]
+
+
+def test_the_record_of_a_dns_zone_group_is_found_without_resource_graph():
+    configs = [{"properties": {"privateDnsZoneId": ZONE}}]
+    group = {"name": "dns", "properties": {"privateDnsZoneConfigs": configs}}
+    azure = Azure({OLD: endpoint("source", "Approved"), f"{ZONE}/A/source": record("10.0.0.4")})
+    azure.held[f"{OLD}/privateDnsZoneGroups/dns"] = group
+    azure.named = AsyncMock(side_effect=AzureError("refused", status=403))
+    found = asyncio.run(read_endpoints(azure, "source", "managedhsm.azure.net", [OLD]))
+    assert found == [BY_GROUP]
 
 
 def test_a_new_hsm_gets_an_endpoint_beside_the_old_one_and_a_record_with_its_address():

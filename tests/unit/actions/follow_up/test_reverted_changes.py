@@ -191,6 +191,14 @@ def test_the_task_for_a_key_that_may_be_needed_has_the_command_that_keeps_it():
     assert keep in change.task.text
 
 
+def test_the_task_for_a_missing_key_has_the_command_that_accepts_its_deletion():
+    ctx = follow_up(Hsm(keys=[TDE]), inventory(keys=[TDE, PAYMENTS]))
+
+    (change,) = open_items("key-versions", ctx)
+
+    assert f"recover --input accept_missing={item_id('key-versions', change)}" in change.why
+
+
 def test_no_command_disables_the_key_of_a_consumer():
     last = inventory(keys=[replace(TDE, enabled=False)])
 

@@ -94,7 +94,7 @@ def test_another_way_is_a_warning_only_if_it_would_be_in_time(in_time):
     other = {"title": "Standby", "chosen": False, "keys_back_ms": 360_000, "in_time": in_time}
     found = prose(context={"ways": [own, other]})
     assert ["Standby" in one for one in found.warnings] == [True] * bool(in_time)
-    assert "60 min" in found.lines[0]
+    assert "about 1h," in found.lines[0]
 
 
 def test_no_text_of_a_request_can_move_the_cursor_or_begin_a_line():

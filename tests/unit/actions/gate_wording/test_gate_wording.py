@@ -305,11 +305,19 @@ def test_an_option_that_is_in_time_only_with_a_cached_key_names_that_assumption(
     option = {"title": "Rebuild", "keys_back_ms": 39 * 60_000, "in_time": True}
     ways = [{**option, "chosen": chosen, "needs_cached_key": True} for chosen in (True, False)]
     prose = prose_of({}, context={"ways": ways})
-    (line,), (warning,) = prose.lines, prose.warnings
+    (line,) = prose.lines
     assert line.endswith(
         "too late for auto-heal unless the instances keep their cached key. Azure documents 24 hours"
         " for that after a network fault, but nothing for a lost region."
     )
+    assert not prose.warnings, "the other option is in time only under the same condition"
+
+
+def test_an_option_that_needs_a_cached_key_is_offered_if_the_chosen_one_is_too_late():
+    option = {"title": "Rebuild", "keys_back_ms": 39 * 60_000}
+    late = {**option, "chosen": True, "in_time": False}
+    other = {**option, "chosen": False, "in_time": True, "needs_cached_key": True}
+    (warning,) = prose_of({}, context={"ways": [late, other]}).warnings
     assert "in time only if the instances keep their cached key" in warning
 
 

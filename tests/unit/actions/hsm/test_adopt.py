@@ -29,6 +29,7 @@ from drengine.engine.state.operations import (
     OperationState,
     OperationStatus,
 )
+from drengine.engine.state.own_changes import OwnStep, OwnWork
 from drengine.engine.state.records import Head
 from drengine.engine.state.run import Effect, RunState, RunStatus, StepState, StepStatus
 from drengine.estate.azure_resources import RoleAssignment
@@ -307,6 +308,13 @@ def test_the_gate_shows_the_hsm_as_it_is_now():
         facts = asyncio.run(observe_abandoned(ctx))
         assert all_hold(adoptable({"abandoned-hsm": facts}, ctx)) is holds
     assert asyncio.run(observe_abandoned(context(None))) == {}
+
+
+@pytest.mark.parametrize(("is_restored", "problems"), [(False, 1), (True, 0)])
+def test_a_restore_that_was_done_by_hand_explains_other_administrators(is_restored, problems):
+    ctx = adopting(Azure(ACTIVE, "Eve"), discover(past({UPLOAD: DONE}), Azure(ACTIVE)))
+    ctx = replace(ctx, own_work=OwnWork((OwnStep(action=RESTORE, is_done=is_restored),)))
+    assert len(asyncio.run(observe_abandoned(ctx))["problems"]) == problems
 
 
 def test_the_facts_stay_the_same_once_the_hsm_has_the_new_tag():

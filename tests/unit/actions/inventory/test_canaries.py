@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from drengine.actions.inventory.canaries import (
     make_canary,
     outcome_of_refusal,
-    unb64,
     use_canary,
     used_versions,
 )
-from drengine.azure.hsm_client import parse_key_version, to_base64url
+from drengine.azure.hsm_client import parse_key_version
+from drengine.common.base64_text import decode_base64url, encode_base64url
 from drengine.common.errors import AzureError
 from drengine.lab.hsm import keyops, keystore
 from drengine.lab.http_messages import LabFault
@@ -34,10 +34,10 @@ class Hsm:
 
     def _use(self, call: Any, algorithm: str, value: bytes) -> bytes:
         try:
-            answer = call(self._version, {"alg": algorithm, "value": to_base64url(value)})
+            answer = call(self._version, {"alg": algorithm, "value": encode_base64url(value)})
         except LabFault as fault:
             raise AzureError(str(fault), status=fault.status) from fault
-        return unb64(answer["value"])
+        return decode_base64url(answer["value"])
 
     async def wrap(self, kid: str, algorithm: str, value: bytes) -> bytes:
         del kid

@@ -15,7 +15,7 @@ from support.fake_reads import context
 
 from drengine.actions.registry import REGISTRY
 from drengine.actions.rehearsal import prove_rehearsal
-from drengine.azure.hsm_client import to_base64url
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import AzureError
 from drengine.estate.azure_resources import KeyVersion
 from drengine.runbook.types.findings import Severity, all_hold
@@ -78,7 +78,7 @@ def proved(source: Hsm, copy: Hsm) -> Any:
 
 def signing(private: Any) -> KeyVersion:
     numbers = private.public_key().public_numbers()
-    x, y = (to_base64url(part.to_bytes(32, "big")) for part in (numbers.x, numbers.y))
+    x, y = (encode_base64url(part.to_bytes(32, "big")) for part in (numbers.x, numbers.y))
     return KeyVersion("sig", "1", "kid", "EC-HSM", ("sign",), True, crv="P-256", x=x, y=y)
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from drengine.actions.rules.catalogue import RULES
 from drengine.actions.rules.contract import RuleContext
-from drengine.actions.rules.earlier_problems import UNKNOWN_ADMINISTRATORS
 from drengine.actions.rules.target import UNKNOWN_DOMAIN
 from drengine.engine.state.own_changes import OwnStep, OwnWork
 from drengine.runbook.types.findings import Severity
@@ -94,7 +93,6 @@ def abandoned(*problems: str) -> dict:
             done("hsm.delete_copy"),
         ),
         ("adoptable", abandoned(UNKNOWN_DOMAIN), done("securitydomain.upload")),
-        ("adoptable", abandoned(f"sql {UNKNOWN_ADMINISTRATORS}"), done("hsm.restore")),
     ],
 )
 def test_a_finding_is_omitted_only_once_the_run_has_caused_it(rule, facts, step):

@@ -324,7 +324,7 @@ def test_a_way_to_the_storage_that_will_not_do_is_refused():
 
 
 @pytest.mark.parametrize(
-    ("minutes", "said"), [(15, "15m older"), (90, "1h30m older"), (3 * 1440, "3 days older")]
+    ("minutes", "said"), [(15, "15 min older"), (90, "1h30m older"), (3 * 1440, "3d older")]
 )
 def test_the_age_of_a_backup_is_told_as_people_say_it(minutes, said):
     incident_ms = 1_795_046_400_000
@@ -334,7 +334,7 @@ def test_the_age_of_a_backup_is_told_as_people_say_it(minutes, said):
     assert utc_seconds(incident_ms) in finding.message  # that time may only be assumed
 
 
-@pytest.mark.parametrize(("is_latest", "age"), [(False, "is 3 days"), (True, "is up to 3 days")])
+@pytest.mark.parametrize(("is_latest", "age"), [(False, "is 3d"), (True, "is up to 3d")])
 def test_the_age_of_a_backup_is_an_upper_bound_if_the_loss_may_be_older(is_latest, age):
     incident_ms = 1_795_046_400_000
     taken = {"backup-folder": {**FOLDER, "taken_at_ms": incident_ms - 3 * 86_400_000}}
@@ -348,7 +348,7 @@ def test_a_backup_from_after_the_incident_is_warned_of():
     incident = utc_text(1_795_046_400_000 - 30 * 60_000)
     (finding,) = judge("RPO", taken, inputs={"incident_at": incident})
     assert finding.severity is Severity.WARN
-    assert "taken 30m after the incident began" in finding.message
+    assert "taken 30 min after the incident began" in finding.message
 
 
 def test_an_inventory_that_is_older_than_the_backup_is_warned_of():
@@ -356,7 +356,7 @@ def test_an_inventory_that_is_older_than_the_backup_is_warned_of():
     known = {"taken_at": "2025-10-14T10:00:00Z"}
     found = judge("H04", {"backup-folder": FOLDER}, plan={"backup": backup, "known": known})
     assert [finding.severity for finding in found] == [Severity.OK, Severity.WARN]
-    assert "the inventory is 400 days older than the backup" in found[1].message
+    assert "the inventory is 400d older than the backup" in found[1].message
 
 
 def test_a_target_without_its_resource_group_is_refused_with_the_command_that_makes_it():
@@ -450,9 +450,9 @@ def test_a_permission_of_another_package_is_warned_of_without_naming_a_role():
 def test_a_right_that_is_lacking_is_warned_of_and_never_refused():
     assert worst("rights", rights()) is Severity.OK
     keys, hsms = "Microsoft.Sql/managedInstances/keys/write", "Microsoft.KeyVault/x/write"
-    (finding,) = judge("rights", rights([[f"/mi/{n}", keys] for n in range(7)]))
+    (finding,) = judge("rights", rights([[f"/mi/{n}", keys] for n in range(12)]))
     assert finding.severity is Severity.WARN
-    assert finding.message.endswith(f"may not do {keys} on 0, 1, 2, 3, 4 and 2 more")
+    assert finding.message.endswith(f"may not do {keys} on 0, 1, 2, 3, 4, 5, 6, 7, 8, 9 and 2 more")
     assert "SQL Managed Instance Contributor" in finding.advice
     found = judge("rights", rights([["/rg", hsms]], [["/mi/0", "no right"]]))
     assert [finding.severity for finding in found] == [Severity.WARN, Severity.WARN]

@@ -15,7 +15,7 @@ from drengine.actions.registry import OTHERS, REGISTRY
 
 UNDECLARED = frozenset(
     """
-    copy external-keys failover failover-rights geography group group-history group-keys group-roles
+    copy external-keys failover failover-rights geography group-history group-keys
     group-state hsm-answer inventory kept-values key-access key-backups key-difference key-losses
     key-use key-versions network-before old-logs old-name old-standby operator-groups
     operator-rights originals planned-diagnostics planned-endpoints policies practice refresh

@@ -14,7 +14,6 @@ from drengine.actions.registry import REGISTRY
 from drengine.common.errors import Waiting
 from drengine.common.times import instant_ms
 from drengine.engine.state.operations import OperationState
-from drengine.engine.state.tasks import task_key
 from drengine.estate.access.left_out import LEFT_OUT_CONSUMERS, LeftOut
 from drengine.estate.azure_resources import Database, InstanceKey, KeyLoss, Protector
 from drengine.estate.recovery.outcome import NONE_EXPECTED
@@ -37,11 +36,7 @@ def test_the_proof_demands_the_primary_and_lists_the_secondary_as_work_for_peopl
     assert found.evidence["lost_copies"] == [{"instance": "copy", "name": "pay"}]
     (task,) = tasks_in(found.outputs)
     assert (task.kinds, task.resource) == (("failover-groups",), "fog")
-    assert found.outputs == {
-        "work_left": [work.message],
-        "manual_tasks": [task.to_json()],
-        "task_kinds": {task_key(work.message): "failover-groups"},
-    }
+    assert found.outputs == {"work_left": [work.message], "manual_tasks": [task.to_json()]}
     assert found.findings[0].message.startswith("1 of 2 databases")
     assert found.findings[0].message.endswith("1 secondary may need reseeding")
     lost = asyncio.run(

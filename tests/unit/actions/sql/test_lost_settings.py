@@ -22,6 +22,7 @@ from drengine.common.times import instant_ms
 from drengine.engine.state.run import WORK_LEFT, StepState
 from drengine.estate.azure_resources import Database, FailoverGroup, Instance, KeptBackup
 from drengine.estate.consumers.key_validation import KeyValidation
+from drengine.estate.recovery.read_tasks import tasks_in
 from drengine.runbook.types.catalogue import READ_ACCESS
 
 PLACE = {"resource_group": "rg", "location": "westeurope"}
@@ -83,7 +84,7 @@ def test_the_tasks_for_a_lost_group_and_policy_record_what_a_follow_up_must_comp
     azure = SimpleNamespace(sql=World(since=LATER, policy={}, has_group=False))
     ctx = context(azure, values={"groups": [GROUP]}, inputs={"incident_at": INCIDENT})
     outputs = asyncio.run(LOST_SETTINGS.verify(ctx)).outputs
-    kinds = sorted(outputs["task_kinds"].values())
+    kinds = sorted(kind for task in tasks_in(outputs) for kind in task.kinds)
     assert kinds == ["failover-groups", "listener", "retention", "retention"]
 
 

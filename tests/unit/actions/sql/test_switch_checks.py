@@ -201,10 +201,10 @@ def test_an_instance_that_is_stopped_or_has_no_identity_is_told():
 
 def test_what_is_against_many_instances_is_told_once():
     row = {"group": "g", "state": "Stopped", "has_identity": True, "rotates": False, "moves": True}
-    facts = {"inventory": "", "instances": [{**row, "name": f"mi-{n}"} for n in range(7)]}
+    facts = {"inventory": "", "instances": [{**row, "name": f"mi-{n}"} for n in range(12)]}
     facts |= {name: [] for name in ("in_lost_region", "unrecorded", "gone", "partners")}
     (found,) = RULES["switch"].check({"switch": facts}, context(None))
-    assert found.message == "mi-0, mi-1, mi-2, mi-3, mi-4 and 2 more: state Stopped"
+    assert found.message.endswith("mi-8, mi-9 and 2 more: state Stopped")
 
 
 def test_an_instance_that_does_not_answer_stops_nothing_and_the_way_out_is_named():

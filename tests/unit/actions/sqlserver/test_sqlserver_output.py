@@ -57,6 +57,15 @@ def test_an_output_counts_however_it_was_saved(encoding, end):
     assert found[-1] == NEVER_RUN
 
 
+def test_a_name_that_is_not_saved_as_unicode_is_not_called_another_instance():
+    expects = {**EXPECTS, "instance": "MÜNCHEN"}
+    text = printed(server="server | MÜNCHEN")
+    (finding,) = check_output(text.encode("cp1252"), expects)
+    assert not all_hold([finding])
+    assert "isn't saved as Unicode" in finding.message
+    assert all_hold(check_output(text.encode("utf-16"), expects))  # as sqlcmd -u saves it
+
+
 def test_an_output_counts_that_was_copied_from_a_chat():
     assert all_hold(check_output(printed().replace(" ", "\xa0").encode(), EXPECTS))
 

@@ -37,6 +37,7 @@ from drengine.estate.consumers.kinds import DISK_SET
 from drengine.estate.hsm.lineage import LINEAGE, Since
 from drengine.estate.hsm.roles import CRYPTO_USER
 from drengine.estate.hsm.standby import OF_TAG, Standby
+from drengine.estate.recovery.lost_regions import read_lost_regions
 from drengine.estate.recovery.missing_resources import Change, Next, join_commands
 from drengine.estate.signed_estate import SignedEstate
 from drengine.host.runbooks.library import Library, catalogue
@@ -309,9 +310,7 @@ TWO_REGIONS = {"hsm": {"name": "source", "location": "uksouth", "regions": ["ukw
 )
 def test_the_hsm_gets_the_recorded_region_that_is_neither_its_own_nor_lost(location, lost, added):
     ctx = Estate([hsm("target", location=location)]).context(TWO_REGIONS)
-    past: Any = SimpleNamespace(
-        plan={"lost": {"region": lost}}, state=SimpleNamespace(first_record={"inputs": {}})
-    )
+    past: Any = SimpleNamespace(lost=read_lost_regions({}, {"lost": {"region": lost}}))
     asked = replace(ctx, values={"inputs": ctx.inputs, "run": "r-1"}, past_run=lambda _: past)
     found = asyncio.run(discover_second_region(asked))
     (change,) = asyncio.run(region_changes(replace(ctx, plan={"second_region": found})))

@@ -217,7 +217,8 @@ def test_an_approval_is_bound_to_what_could_not_be_searched_for_users():
         return asyncio.run(REGISTRY.observers["refresh-changes"](context(seen)))
 
     assert facts().keys() == {
-        *("source", "target", "unread", "vanished", "weakened", "administrators")
+        *("source", "target", "unread", "vanished", "weakened", "administrators"),
+        *("standby_users", "standby_unread"),
     }
     assert facts(unread=["403"]) == {**facts(), "standby_unread": ["403"]}
 

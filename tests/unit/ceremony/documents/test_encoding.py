@@ -3,12 +3,13 @@ from __future__ import annotations
 import pytest
 
 from drengine.ceremony.documents import encoding
+from drengine.common.base64_text import encode_base64url
 from drengine.common.errors import CeremonyError
 
 
 @pytest.mark.parametrize("data", [b"", b"f", b"fo", b"foo", b"\xff\xfe\xfd\xfc", bytes(range(256))])
 def test_base64url_comes_back_as_it_was_written(data):
-    assert encoding.decode_base64url(encoding.encode_base64url(data), "it") == data
+    assert encoding.decode_base64url(encode_base64url(data), "it") == data
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import traceback
 
 import pytest
 
@@ -129,6 +130,14 @@ def test_a_request_with_hidden_characters_is_refused():
     made = request_of(target="contoso\u202ehsm")
     with pytest.raises(InputFileError, match="'target' is empty, too long, or hides"):
         parse_request(made.to_bytes())
+
+
+@pytest.mark.parametrize("member", ["class", "required", "domain_sha256", "witnesses", "combiner"])
+def test_a_refusal_names_the_member_and_does_not_quote_its_value(member):
+    members = {**request_of().to_json(), member: "correct horse"}
+    with pytest.raises(InputFileError, match=f"'{member}' is not") as refused:
+        parse_request(json.dumps(members).encode())
+    assert "horse" not in "".join(traceback.format_exception(refused.value))
 
 
 def transcript_of(*texts):

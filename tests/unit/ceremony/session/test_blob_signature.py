@@ -6,9 +6,9 @@ import pytest
 from campaigns.ceremony_damage.hall import FALSE, HOUR, Hall, Key
 
 from drengine.ceremony.documents.contribution import parse_contribution
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.transcript import Transcript
 from drengine.ceremony.session.verify import verify_transcript
+from drengine.common.base64_text import decode_base64
 from drengine.common.errors import VerificationError
 
 pytestmark = pytest.mark.expensive

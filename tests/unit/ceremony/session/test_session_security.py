@@ -12,7 +12,6 @@ from campaigns.ceremony_damage.hall import Hall, Key
 from click.testing import CliRunner
 from support import domain_writer
 
-from drengine.ceremony.documents.encoding import encode_base64
 from drengine.ceremony.session import socket as wire
 from drengine.ceremony.session.session import CeremonySession
 from drengine.ceremony.session.socket import prepare_folder, require_private
@@ -21,6 +20,7 @@ from drengine.cli.ceremony import open as hold
 from drengine.cli.ceremony.combine import combine_in_session
 from drengine.cli.ceremony.open import open_command
 from drengine.cli.custodians.prompts import memory_sentence
+from drengine.common.base64_text import encode_base64
 from drengine.common.errors import CeremonyError, GuardError, InputFileError, UsageError
 
 pytestmark = pytest.mark.expensive

@@ -26,7 +26,7 @@ def remarks(hall):
 # A clock that someone sets neither ends a ceremony nor makes it longer.
 
 
-@pytest.mark.parametrize(("by", "words"), [(9 * HOUR, "540 minutes more"), (-720 * HOUR, "less")])
+@pytest.mark.parametrize(("by", "words"), [(9 * HOUR, "9h more"), (-720 * HOUR, "less")])
 def test_a_clock_that_is_set_ends_nothing_and_is_noted_once(make_hall, by, words):
     shown = [None]
     hall = make_hall().open(shown_ms=lambda: shown[0])

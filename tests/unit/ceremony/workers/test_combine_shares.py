@@ -13,7 +13,6 @@ from support import domain_writer
 from drengine.ceremony.crypto.sealed_shares import seal_share
 from drengine.ceremony.crypto.shamir import ShamirShare
 from drengine.ceremony.documents.contribution import Contribution, parse_contribution
-from drengine.ceremony.documents.encoding import decode_base64
 from drengine.ceremony.documents.register import CustodianRegister
 from drengine.ceremony.session.session import Occasion, make_request
 from drengine.ceremony.workers.combine_shares import CombineSharesOrder
@@ -21,6 +20,7 @@ from drengine.ceremony.workers.combine_shares import perform as join
 from drengine.ceremony.workers.contribute import ContributeOrder
 from drengine.ceremony.workers.contribute import perform as contribute
 from drengine.ceremony.workers.messages import KeySource
+from drengine.common.base64_text import decode_base64
 from drengine.common.errors import CeremonyError, DrError, QuorumError, ShareError
 
 pytestmark = pytest.mark.expensive

@@ -105,7 +105,7 @@ def copies(probe, folder, needles, *, orders=None, planted=()):
 @pytest.fixture(params=["one machine", "contributions"])
 def count(request, tmp_path, domain, exchange_key, ceremony_files):
     """Counts needles in the parent of each of the two ways to a blob."""
-    from drengine.ceremony.documents.encoding import decode_base64
+    from drengine.common.base64_text import decode_base64
 
     def orders(public):
         return order_of(ceremony_files, domain, exchange_key, decode_base64(public))

@@ -215,7 +215,7 @@ def test_every_option_shows_what_is_always_shown(incident, option):
     required = {cause: f"<{cause}>" for cause in ALWAYS_SHOWN}
     if option.rebuilds or option.runbook == CATCH_UP:  # rows of their own state these
         required[Cause.UNCONFIRMED_DOMAIN] = "may be the wrong security domain"
-        required["age"] = "1h00m before the loss"
+        required["age"] = "1h before the loss"
     if option.rebuilds and option.keeps_name:
         required[Cause.EMPTY_OLD_NAME] = "the empty HSM"
     if option.runbook == TAKE_OVER:

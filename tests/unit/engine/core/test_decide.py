@@ -266,7 +266,7 @@ def test_an_operation_that_runs_too_long_stops_the_step_resumably():
     seen = {"recorded_ms": NOW, "detail": "no connection"}
     (command,) = ask(change(S.RUNNING, entered_ms=NOW - 600_001, **seen)).commands
     assert command.type is R.STEP_FAILED
-    message = "after 600 s the operation was not seen to end (last check: no connection)"
+    message = "after 10 min the operation was not seen to end (last check: no connection)"
     assert command.body["error"]["message"] == message
     assert "nothing is sent again" in command.body["error"]["hint"]
 

@@ -91,7 +91,11 @@ def change(name: str, old: bytes, new: bytes):
             InputFileError,
             "begin with a run",
         ),
-        (lambda f: resealed(f, lambda d: d["objects"].append("../x")), InputFileError, "SHA-256"),
+        (
+            lambda f: resealed(f, lambda d: d["objects"].append("../x")),
+            InputFileError,
+            "it is not a manifest",
+        ),
         (
             lambda f: resealed(f, lambda d: d["objects"].extend(d["objects"])),
             InputFileError,
@@ -115,7 +119,7 @@ def change(name: str, old: bytes, new: bytes):
         (
             lambda f: resealed(f, lambda d: d["journals"][0].update(seq=True)),
             InputFileError,
-            "count",
+            r"journals\[0\]\.seq",
         ),
         (
             change("documents/r-0123456789ab/plan.json", b"Runbook", b"runbook"),
@@ -170,8 +174,9 @@ def member(name: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> tarfile.
         (member("objects/" + "A" * 64), "does not belong"),
         (member("notes.txt"), "does not belong"),
         (member("journals/x.jsonl\n"), "does not belong"),
-        (member("journals/ü.jsonl"), "holds a name"),
-        (member("journals/" + "x" * 600 + ".jsonl"), "too long"),
+        (member("journals/ü.jsonl"), "does not belong"),
+        (member("journals/" + "x" * 600 + ".jsonl"), "does not belong"),
+        (member("journals/" + "x" * 5000 + ".jsonl"), "too long"),
         (member("manifest.json"), "twice"),
         (member("journals/r-1.jsonl", tarfile.SYMTYPE, "/etc/passwd"), "not a plain file"),
         (member("journals/r-1.jsonl", tarfile.LNKTYPE, "manifest.json"), "not a plain file"),
@@ -179,7 +184,7 @@ def member(name: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> tarfile.
         (member("journals/r-1.jsonl", tarfile.CHRTYPE), "not a plain file"),
         (member("journals/r-1.jsonl", tarfile.FIFOTYPE), "not a plain file"),
         (member("journals/r-1.jsonl", tarfile.GNUTYPE_SPARSE), "not a plain file"),
-        (member("journals/r-1.jsonl", tarfile.AREGTYPE), "not a plain file"),
+        (member("journals/r-1.jsonl", tarfile.AREGTYPE), "not in its manifest"),
     ],
 )
 def test_a_member_that_does_not_belong_is_refused(tar, tmp_path, info, reason):
@@ -191,11 +196,22 @@ def test_a_member_that_does_not_belong_is_refused(tar, tmp_path, info, reason):
     assert untouched(there)
 
 
-def test_extended_headers_are_refused(tmp_path):
+@pytest.mark.parametrize(
+    ("headers", "reason"),
+    [
+        ({"path": "../x"}, "does not belong"),
+        ({"size": str(1 << 40)}, "goes beyond what is read"),
+        ({"size": "-512"}, "nothing was imported"),
+        ({"comment": "x" * 5000}, "too long"),
+        ({"GNU.sparse.map": "0,0"}, "not a plain file"),
+        ({"GNU.sparse.map": "none"}, "tar file"),
+    ],
+)
+def test_an_extended_header_does_not_get_around_a_rule(tmp_path, headers, reason):
     info = tarfile.TarInfo("manifest.json")
-    info.pax_headers = {"path": "../x"}
+    info.pax_headers = headers
     path = build(tmp_path / "bad.tar", [(info, b"")], format=tarfile.PAX_FORMAT)
-    with pytest.raises(InputFileError, match="not a plain file"):
+    with pytest.raises((InputFileError, LimitExceeded), match=reason):
         import_export(MemoryStore(), path)
 
 
@@ -205,7 +221,7 @@ def test_compressed_archives_are_refused(tmp_path, form):
         info = tarfile.TarInfo("manifest.json")
         info.size = 1 << 20
         out.addfile(info, io.BytesIO(bytes(1 << 20)))
-    with pytest.raises(InputFileError, match=r"no header of a tar file|end mark"):
+    with pytest.raises(InputFileError, match="uncompressed tar file"):
         import_export(MemoryStore(), tmp_path / "bad.tar")
 
 
@@ -213,7 +229,7 @@ def test_a_member_that_claims_more_than_there_is_is_refused(tmp_path):
     info = tarfile.TarInfo("manifest.json")
     info.size = 1 << 20
     (tmp_path / "bad.tar").write_bytes(info.tobuf() + bytes(1024))
-    with pytest.raises(InputFileError, match="ends inside"):
+    with pytest.raises(InputFileError, match="not a complete"):
         import_export(MemoryStore(), tmp_path / "bad.tar")
 
 
@@ -279,15 +295,18 @@ def test_a_header_that_does_not_fit_its_checksum_is_refused(tar):
     content = bytearray(tar.read_bytes())
     content[103] ^= 0x01  # the mode, which nothing else looks at
     tar.write_bytes(content)
-    with pytest.raises(InputFileError, match="at byte 0 there is no header"):
+    with pytest.raises(InputFileError, match="bad checksum"):
         import_export(MemoryStore(), tar)
 
 
-def test_something_behind_the_end_mark_is_refused(tar):
-    path = tar.with_name("bad.tar")
-    path.write_bytes(tar.read_bytes() + b"more")
-    with pytest.raises(InputFileError, match="data after its end mark"):
-        import_export(MemoryStore(), path)
+def test_a_second_archive_behind_the_end_mark_is_not_read(tar, tmp_path):
+    second = build(tmp_path / "second.tar", {"journals/r-0123456789ab.jsonl": b"other\n"})
+    joined = tmp_path / "joined.tar"
+    joined.write_bytes(tar.read_bytes() + second.read_bytes())
+    whole, there = MemoryStore(), MemoryStore()
+    import_export(whole, tar)
+    import_export(there, joined)
+    assert list(there.lines(RUN)) == list(whole.lines(RUN))
 
 
 def test_a_link_in_a_folder_is_refused(folder, tmp_path):

@@ -42,7 +42,7 @@ def chain(store, open_writer):
 
 @pytest.mark.usefixtures("chain")
 def test_record_0_is_decoded_without_the_later_ones(store, decoded):
-    assert store.first_record(RUN) == {"of": RUN}
+    assert store.first_record(RUN) == {"of": RUN, "actions": {}}
     assert decoded == [0]
 
 

@@ -104,7 +104,7 @@ def test_each_record_can_be_read_alone(store, open_writer):
     chain.note(x=1)
     chain.note(x=2)
     assert [store.record(RUN, seq) for seq in range(3)] == list(store.read(RUN))
-    assert store.first_record(RUN) == {"of": RUN}
+    assert store.first_record(RUN) == {"of": RUN, "actions": {}}
 
 
 @pytest.mark.parametrize("seq", [2, 3])

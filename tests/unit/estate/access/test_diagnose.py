@@ -301,4 +301,6 @@ def test_a_firewall_that_only_a_past_reason_blames_is_named_with_that_report():
         True,
         "inaccessible",
     )
-    assert BY_FIREWALL in cause.problem
+    assert cause.problem.endswith(
+        f"(unless that has changed since SQL last reported {BY_FIREWALL})"
+    )

@@ -23,6 +23,7 @@ from drengine.engine.trust.enroll import add_tsa
 from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.seal import SealRequest, seal
 from drengine.evidence.bundle.timestamps import (
+    check_stamp,
     request_stamp,
     stamp_bundle,
     stamp_run,
@@ -351,6 +352,28 @@ def test_a_stamp_counts_whatever_the_order_of_its_certificates(forger, tmp_path_
     assert (problems, [file for file, _ in report.stamps]) == ("", ["attestation.tsr"])
 
 
+@pytest.mark.parametrize("fraction_digits", [0, 3])
+def test_a_stamp_in_ber_has_the_time_that_openssl_shows(tmp_path_factory, fraction_digits):
+    precise = Authority(tmp_path_factory.mktemp("precise"))
+    with (precise.folder / "config").open("a") as config:
+        config.write(f"clock_precision_digits = {fraction_digits}\n")
+    data, token = precise.folder / "config", precise.folder / "ber.tsr"
+    content = precise.stamp(data).removeprefix(b"\x30\x82")[2:]
+    token.write_bytes(b"\x30\x80" + content + b"\0\0")  # an indefinite length
+    stamp = check_stamp(data, token, precise.folder / "root.crt")
+    assert (stamp.why, stamp.accuracy_ms) == ("", 1000)
+    shown = openssl("ts", "-reply", "-in", token, "-text").stdout.decode()
+    assert f"Time stamp: {stamp.time}" in shown.splitlines()
+
+
+def test_a_stamp_counts_with_version_1_of_signed_data(authority, tmp_path):
+    data, token = authority.folder / "config", tmp_path / "old.tsr"
+    before, version, after = authority.stamp(data).partition(b"\x02\x01\x03\x31")
+    assert version
+    token.write_bytes(before + b"\x02\x01\x01\x31" + after)
+    assert check_stamp(data, token, authority.folder / "root.crt").why == ""
+
+
 def test_a_stamp_over_the_seal_covers_the_ends_of_all_chains_for_both(trusting, authority, serve):
     assert len(told(trusting)[0].unanchored) == 3
     stamp_bundle(trusting.path, serve(authority.reply))
@@ -405,7 +428,7 @@ def test_a_stamp_that_came_late_covers_nothing_and_says_so_by_both(
     assert [str(problem) for problem in report.problems] == []
     assert len(report.unanchored) == 3
     (gap,) = [note for note in report.notes if "after the newest record" in note]
-    assert gap.startswith("checkpoints/01.tsr was made 58m")
+    assert gap.startswith(("checkpoints/01.tsr was made 58m", "checkpoints/01.tsr was made 58 min"))
     alone = forging.verify_standalone(bundle, trust)
     assert alone.returncode == 0, alone.stdout
     assert "01.tsr was made 58 min after the newest record" in alone.stdout
@@ -418,7 +441,7 @@ def test_a_stamp_tells_how_far_the_clock_of_the_host_was_ahead(signers, authorit
     report = verify_bundle(bundle, read_trust(trust))
     (ahead,) = [note for note in report.notes if "the host's clock" in note]
     assert re.fullmatch(
-        r"checkpoints/01.tsr: by the authority's time .* at least [23]m\d\ds ahead.", ahead
+        r"checkpoints/01.tsr: by the authority's time .* at least [23](m\d\ds| min) ahead.", ahead
     )
     assert report.problems == ()
 

@@ -114,4 +114,4 @@ def test_a_drill_that_was_late_names_the_time_that_it_took(late):
 
 def test_a_narrow_miss_is_not_shown_as_equal_to_its_target():
     missed = Missed("RPO", 86_400_000, 86_460_000, 60_000, "", ())
-    assert str(missed) == "RPO missed by 1m: more than 1d"
+    assert str(missed) == "RPO missed by 1 min: more than 1d"

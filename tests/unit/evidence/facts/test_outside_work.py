@@ -69,7 +69,7 @@ def recovery(read_journals):
         (5, 6, "window was met"),
         (29, 31, "unknown whether"),
         (None, 51, "unknown whether"),
-        (35, 36, "at least 5m after"),
+        (35, 36, "at least 5 min after"),
     ],
 )
 def test_the_deadline_is_judged_by_the_interval(recovery, action, after, by, judgement):

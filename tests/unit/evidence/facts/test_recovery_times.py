@@ -53,7 +53,13 @@ from drengine.evidence.report.judgement import Standing, judge
 from drengine.evidence.report.lost_region import describe_lost_region
 from drengine.evidence.report.render import render_html
 from drengine.evidence.report.run_paragraph import summary_of
-from drengine.evidence.report.times import describe_downtime, has_met_window, measure_downtime
+from drengine.evidence.report.times import (
+    describe_downtime,
+    has_met_window,
+    measure_downtime,
+    with_geo_restores,
+)
+from drengine.evidence.text import utc
 from drengine.recover.planner.fill_inputs import PlanProposal
 from drengine.runbook.types.runbook import task_id
 
@@ -194,6 +200,18 @@ def test_a_geo_restore_counts_for_the_time_until_service_is_back(run, steps):
     assert incident.times.service_back_ms == later.finished.at_ms
     assert incident.times.written_off == ("mi-we",)
     assert (recovery.rto.reached, incident.rto.reached) == (Reached.MET, Reached.MISSED)
+
+
+def test_the_downtime_ends_with_the_last_geo_restore(run, steps):
+    recovery, _ = run(steps())
+    later, _ = run({"inventory": (600, {})}, after=recovery)
+    restored = FinishedRestore(later.run, "/managedInstances/old", "new", ("hr",), ("hr",))
+    end = utc(later.finished.at_ms)
+
+    assert end not in with_geo_restores("Down for 5 min.", [recovery, later])
+    assert end in with_geo_restores(
+        "Down for 5 min.", [recovery, replace(later, geo_restore=restored)]
+    )
 
 
 def test_a_noted_start_after_the_deletion_is_not_a_known_start(run, steps):
@@ -351,8 +369,8 @@ def test_a_later_count_names_a_lost_instance_whose_databases_are_unknown(
 @pytest.mark.parametrize(
     ("statuses", "logged_minute", "window_minutes", "expected"),
     [
-        (["Inaccessible", "Online"], 16, 600, ["up to 4m", "window was met"]),
-        (["Inaccessible", "Online"], None, 1, ["up to 20m", "after the earliest"]),
+        (["Inaccessible", "Online"], 16, 600, ["up to 4 min", "window was met"]),
+        (["Inaccessible", "Online"], None, 1, ["up to 20 min", "after the earliest"]),
         (["Inaccessible"], 16, 600, ["no end is recorded"]),
         (["Online"], None, 600, ["No checked databases"]),
     ],

@@ -90,9 +90,9 @@ def test_a_listener_that_is_still_down_stands_beside_the_service(recover):
         (
             28,
             True,
-            "back inside the window, 2m before the earliest deadline, 2026-11-22 10:00:00Z.",
+            "back inside the window, 2 min before the earliest deadline, 2026-11-22 10:00:00Z.",
         ),
-        (31, True, "back 1m after the earliest deadline, 2026-11-22 10:00:00Z."),
+        (31, True, "back 1 min after the earliest deadline, 2026-11-22 10:00:00Z."),
         (28, False, "The start is unknown, so the deadline is unknown, too."),
         (None, True, "to have been back by the earliest deadline, 2026-11-22 10:00:00Z."),
     ],
@@ -112,8 +112,8 @@ def test_the_keys_are_inside_the_auto_heal_window_only_from_a_known_start(
 @pytest.mark.parametrize(
     ("noticed_at", "back_minute", "expected"),
     [
-        ("09:32", 3, "back inside the window, 17m before the earliest deadline"),
-        ("09:32", 21, "back 1m after the earliest deadline"),
+        ("09:32", 3, "back inside the window, 17 min before the earliest deadline"),
+        ("09:32", 21, "back 1 min after the earliest deadline"),
         ("09:00", 3, "the deadline is unknown"),
     ],
 )

@@ -63,7 +63,7 @@ def test_every_required_element_is_there(page, element):
 
 
 def test_databases_heal_by_themselves_for_as_long_as_the_inputs_say(page):
-    assert "auto-heal within 30m" in page
+    assert "auto-heal within 30 min" in page
 
 
 @pytest.mark.parametrize("odd", ["soon", None, {"a": 1}, [1]])

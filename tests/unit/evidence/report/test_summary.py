@@ -13,7 +13,7 @@ from support.markup import unwrapped
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import Verdict
 from drengine.evidence.facts.types import DatabaseLook, FindingFacts, LeftFacts
-from drengine.evidence.report.charts import chart_of, database_groups, database_rows
+from drengine.evidence.report.charts import chart_of, database_groups
 from drengine.evidence.report.deviations import happenings_of
 from drengine.evidence.report.judgement import judge_run
 from drengine.evidence.report.people import people_of
@@ -318,7 +318,7 @@ def test_what_is_left_of_a_group_is_told_with_its_name(found):
 
 def test_what_people_record_after_the_end_makes_no_drawing_longer(found):
     later = replace(found, last=replace(found.last, at_ms=found.last.at_ms + 36_000_000))
-    assert database_rows(later) == database_rows(found)
+    assert database_groups(later) == database_groups(found)
     assert chart_of(later) == chart_of(found)
 
 
@@ -385,9 +385,7 @@ def test_requests_that_a_note_keeps_for_the_next_record_are_no_deviation(found):
 def test_of_many_instances_that_were_written_off_a_few_are_named(found):
     lost = [f"sqlmi-{number}" for number in range(100)]
     told = summary_of(replace(found, inputs={**found.inputs, "written_off_instances": lost}))
-    assert (
-        "not recovered: sqlmi-0, sqlmi-1, sqlmi-2, sqlmi-3, sqlmi-4, sqlmi-5 and 94 more." in told
-    )
+    assert f"not recovered: {', '.join(lost[:10])} and 90 more." in told
 
 
 def test_who_cancelled_one_group_did_not_cancel_the_run(partly):

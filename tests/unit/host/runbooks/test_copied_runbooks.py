@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 from dataclasses import replace
 from functools import cache
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 from support.memory_store import MemoryStore
 
@@ -20,10 +19,11 @@ from drengine.common.times import DAY_MS, utc_seconds
 from drengine.driver.cancel import cancel
 from drengine.driver.create_run import create_run, reserved_targets
 from drengine.engine.core.fold import fold
+from drengine.engine.state.earlier_actions import STEP_ACTIONS
+from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.run import RunState, StepStatus
 from drengine.engine.trust.keys import make_key
 from drengine.engine.trust.signatures import key_signer
-from drengine.estate.recovery import earlier_plans
 from drengine.estate.recovery.left_hsm import find_left_hsm
 from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.purpose import CREATES_HSM, Purpose, purpose_of, steps_that
@@ -47,7 +47,15 @@ from drengine.runs.status.next_commands import replan_command
 
 pytestmark = pytest.mark.expensive
 
-RELEASED = Path(__file__).parents[3] / "replay" / "7725837a" / "offers" / "runbooks.json"
+FIRST_RUNBOOKS = """
+    consumer-repoint-one consumers-repoint custodian-rekey key-replace-group key-retirement
+    keyvault-pair-clone keyvault-pair-rotate mhsm-backup-readiness mhsm-failback mhsm-full-recovery
+    mhsm-practice mhsm-recover-deleted mhsm-region-extend mhsm-region-failover mhsm-rehearsal
+    mhsm-rollback-restore mhsm-standby-build mhsm-standby-refresh mhsm-standby-takeover
+    sqlmi-fail-over-group sqlmi-link-group sqlmi-repoint-group sqlmi-repoint sqlmi-revalidate-group
+    sqlserver-ekm-repoint-instance sqlserver-ekm-repoint tde-inaccessible-triage
+    """.split()  # noqa: SIM905 - a list would take 27 lines
+"""Those whose stored plans may not say whether they recover something."""
 COPY = "our-"
 LIBRARY = Library(CATALOGUE)
 INPUTS = {"source_hsm": "source", "target_hsm": "target", "incident_at": "2026-11-18T11:00:00Z"}
@@ -171,17 +179,18 @@ def test_the_copies_are_recognized_for_what_they_do():
     }
 
 
-@pytest.mark.parametrize("name", json.loads(RELEASED.read_bytes()))
+@pytest.mark.parametrize("name", FIRST_RUNBOOKS)
 def test_a_plan_of_an_earlier_release_gets_the_same_verdict(name):
     env = cancelled_run(name)
     assert read_sources(env.store, env.plan.run_id).facts().verdict == derived(name)["verdict"]
 
 
-@pytest.mark.parametrize("name", earlier_plans.STEP_ACTIONS)
+@pytest.mark.parametrize("name", STEP_ACTIONS)
 def test_a_journal_of_an_earlier_release_has_the_same_purpose(name):
     env = cancelled_run(name)
-    earlier = dict(next(iter(env.store.read(env.plan.run_id))).body)
-    del earlier["actions"]
+    record = env.store.record(env.plan.run_id, 0)
+    body = {member: value for member, value in record.body.items() if member != "actions"}
+    earlier = as_first_record(msgspec.structs.replace(record, body=body))
     assert purpose_of(earlier) is derived(name)["purpose"]
 
 

@@ -1,5 +1,6 @@
 """Which messages a series of probes sends."""
 
+import json
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
@@ -15,9 +16,11 @@ from drengine.estate.hsm.production import HsmSuccession, Production
 from drengine.host.reporter import SILENT
 from drengine.host.sign_in import SignIn
 from drengine.kit.options import KitOptions
+from drengine.protect.incidents import UNREAD, NoticeKind
 from drengine.protect.probe import files, run, with_kit
 from drengine.protect.probe.files import load, read_noticed_ms
 from drengine.protect.probe.judge import judge_reading
+from drengine.protect.probe.result import SILENCE
 from drengine.protect.probe.state import ProbeReading, ProbeState, ProbeStatus
 from drengine.runs.notify import heartbeat
 
@@ -43,10 +46,10 @@ READINGS = {
 }
 
 
-def judge_all(letters, state=None):
+def judge_all(letters, state=None, first_minute=0):
     """Yield the result of each reading; they are a minute apart."""
     state = state or ProbeState()
-    for minute, letter in enumerate(letters):
+    for minute, letter in enumerate(letters, first_minute):
         result = judge_reading(state, ProbeReading("hsm", minute * MINUTE_MS, **READINGS[letter]))
         state = result.state
         yield result
@@ -167,7 +170,8 @@ def test_each_probe_says_that_a_message_is_unsent_while_its_secret_is_missing(es
 
 def test_a_state_of_another_release_is_read_and_a_damaged_one_is_not(tmp_path):
     (path := tmp_path / "state.json").write_text('{"reported": ["hsm"], "later": 1}')
-    assert load(path, ProbeState) == ProbeState(reported=("hsm",))
+    state = load(path, ProbeState)
+    assert (state.starts_ms, [*state.log.open]) == ({"hsm": None}, ["hsm/hsm/no-key"])
     path.write_text('{"reported": ["hs')
     assert load(path, ProbeState) is None
 
@@ -378,6 +382,21 @@ def test_a_loss_during_an_old_one_comes_first_and_has_its_own_deadline(letter, t
 
 def test_a_state_that_names_only_the_key_repeats_nothing_and_hides_no_later_version(tmp_path):
     (path := tmp_path / "state.json").write_text('{"reported": ["hsm/a"], "lost_ms": 7}')
-    results = [*judge_all("?uvvV", load(path, ProbeState))]
+    results = [*judge_all("?uvvV", load(path, ProbeState), first_minute=1)]
     assert [result.is_news for result in results] == [False, False, False, False, True]
-    assert results[-1].state.starts_ms == {"hsm/a/1": 7, "hsm/a/2": 3 * MINUTE_MS}
+    assert results[-1].state.starts_ms == {"hsm/a/1": 7, "hsm/a/2": 4 * MINUTE_MS}
+
+
+@pytest.mark.parametrize(
+    ("flags", "incident"),
+    [
+        ({"is_unknown_reported": True}, UNREAD),
+        ({"is_unknown_reported": True, "is_outage_reported": True}, f"hsm/hsm/{SILENCE}"),
+    ],
+)
+def test_an_alarm_that_a_state_has_only_as_a_flag_gets_its_all_clear(tmp_path, flags, incident):
+    (path := tmp_path / "state.json").write_text(json.dumps({"hsm": "hsm", **flags}))
+    (result,) = judge_all(".", load(path, ProbeState))
+    assert [(notice.name, notice.kind) for notice in result.notices] == [
+        (incident, NoticeKind.ENDED)
+    ]

@@ -13,6 +13,7 @@ from drengine.cli.check.scan_screen import render_first_screen, show_scan
 from drengine.cli.layout import Layout
 from drengine.estate.access.reading import Barrier, KeyRead, Unread
 from drengine.estate.azure_resources import Database, FailoverGroup, InstanceKey, KeyVersion
+from drengine.estate.consumers.kinds import DISK_SET
 from drengine.estate.silence import Responsiveness
 from drengine.present.reading import (
     KeyStoreReading,
@@ -80,6 +81,13 @@ def test_an_hsm_that_does_not_respond_asks_for_no_role():
 def test_a_role_that_only_a_group_could_give_is_not_taken_for_granted():
     through_group = with_settings(SAFE, policies={"group": {"keys": ["all"]}})
     assert levels_of(tenant_of(through_group)) == {"unread-role:kv/shop": "unchecked"}
+
+
+def test_the_unchecked_role_of_a_disk_leads_to_the_command_that_shows_its_remedy():
+    policies = {"group": {"keys": ["all"]}}
+    disks = with_settings(healthy_vault(DISK_SET), purge_protection=True, policies=policies)
+    (finding,) = judge_tenant(tenant_of(disks)).findings
+    assert finding.command == "drengine recover --vault kv"
 
 
 def test_an_inaccessible_database_is_broken_even_if_every_link_works():

@@ -19,11 +19,11 @@ from support.recovery_journals import INCIDENT, RECOVERY
 from unit.recover.incident.incident_home import TASK, incident_home
 
 from drengine.common.installation import template_folder
+from drengine.common.text import format_duration
 from drengine.engine.trust.keys import make_key, public_pem
 from drengine.engine.trust.signatures import key_signer
 from drengine.evidence.bundle.package import sign_statement
 from drengine.evidence.bundle.package_archive import STATEMENT, open_package
-from drengine.evidence.text import duration
 from drengine.host.home import bundle_folder
 
 __all__ = ["incident_home"]  # a fixture
@@ -202,10 +202,23 @@ def test_signing_again_does_not_make_other_figures_or_another_key_valid(home, fi
         Path("trust/trust.json").write_text(json.dumps(trust))
         backdated = sign_again(files, key_signer(key), issued="2019-01-01T00:00:00.000Z")
         assert "2020-01-01" in verify_with_both(home, backdated, 9)["problems"][0]
-    for text in (duration(figures["RTO"][0]), "5 of 5"):
+    for text in (format_duration(figures["RTO"][0]), "5 of 5"):
         page = files["record.html"].replace(text.encode(), b"1s")
         forged = sign_again({**files, "record.html": page})
         assert f"which give {text}" in home.command("verify", forged, *TRUST, code=9)
+
+
+def test_a_record_that_writes_whole_minutes_as_earlier_releases_did_verifies(home):
+    recovery = home.estate.begin(RECOVERY, incident_at=INCIDENT)
+    recovery.wait(0.2).reads("keys", evidence=recovery_stories.KEYS).reads("work")
+    home.estate.finish(recovery)
+    home.command("report", recovery.run, "--package", "a.zip")
+    files = read_zip()
+    assert b">31 min<" in files["record.html"]
+    for text, code in ((b">31m<", 0), (b">30m<", 9)):
+        page = files["record.html"].replace(b">31 min<", text)
+        earlier = sign_again({**files, "record.html": page}, build="0.9.0+earlier")
+        home.command("verify", earlier, *TRUST, code=code)
 
 
 def test_a_rehearsal_asks_once_for_what_its_record_lacks(home, monkeypatch):

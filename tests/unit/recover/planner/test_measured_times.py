@@ -46,9 +46,9 @@ def rebuild():
         ({}, 22, "2 min assumed"),
         ({"hsm.create": 5}, 22, "2 min assumed"),  # its waits are unknown
         ({"hsm.create": 30}, 32, "2 min assumed"),
-        (SLOW_UNDELETE, 72, "67 min measured"),
+        (SLOW_UNDELETE, 72, "1h07m measured"),
         (SLOW_UNDELETE | {"wait:approval-1": 1}, 14, "7 min measured and 2 min assumed"),
-        (SLOW_UNDELETE | {"wait:ceremony": 45}, 72, "67 min measured"),
+        (SLOW_UNDELETE | {"wait:ceremony": 45}, 72, "1h07m measured"),
         ({"hsm.create": 5, f"total:{REBUILD}": 96}, 96, "2 min assumed"),
     ],
 )
@@ -70,7 +70,7 @@ def test_the_teams_ceremony_replaces_the_assumed_one(rebuild, creation, ceremony
 
 def test_the_time_to_start_a_run_counts_only_before_a_loss(rebuild):
     path = time_path(LEGS, rebuild, measured(SLOW_UNDELETE), counts_start=True)
-    assert (path.total_ms / MINUTE, path.people.summary) == (84, "79 min measured")
+    assert (path.total_ms / MINUTE, path.people.summary) == (84, "1h19m measured")
 
 
 def test_a_rehearsal_replaces_the_earlier_waits_but_an_undelete_only_its_own():
@@ -112,11 +112,11 @@ def table(rebuild):
 
 def test_the_check_and_the_table_show_the_total_of_the_real_run(table):
     total = (
-        "The run r-1 (mhsm-recover-deleted) took 90 min to restore access, including 67 min of"
-        " waiting for people. Access was back 105 min after the loss"
+        "The run r-1 (mhsm-recover-deleted) took 1h30m to restore access, including 1h07m of"
+        " waiting for people. Access was back 1h45m after the loss"
     )
     row, last = forecast_remarks(table)
-    assert "keys back in about 72 min (waiting for people: 67 min measured)" in row
+    assert "keys back in about 1h12m (waiting for people: 1h07m measured)" in row
     assert last == total
     assert total in table.losses[0].cells()["Keys back"]
 
@@ -125,7 +125,7 @@ def test_slow_people_are_a_remark_of_the_check_and_a_slow_runbook_is_a_finding(t
     def with_objective(minutes):
         return replace(table, losses=(replace(table.losses[0], objective_ms=minutes * MINUTE),))
 
-    assert "over the objective of 60 min" in next(forecast_remarks(with_objective(60)))
+    assert "over the objective of 1h" in next(forecast_remarks(with_objective(60)))
     assert list(forecast_findings(with_objective(60))) == []
     assert [finding.rule for finding in forecast_findings(with_objective(4))] == ["what-if-time"]
 

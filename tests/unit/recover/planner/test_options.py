@@ -6,6 +6,7 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
+from support.access_readings import healthy, role, with_roles, with_version
 from support.chain_states import reading_of
 from support.fake_reads import target
 from support.purged_hsm import FILES, LOST_AT, NO_ONE, SHOP, consumer, purged
@@ -205,6 +206,22 @@ def test_an_option_covers_only_the_consumers_for_which_its_plan_has_a_step(
     assert [label.split()[0] for label in at_risk.postponed] == postponed
     assert [label.split()[0] for label in at_risk.manual] == manual
     assert at_risk.is_empty is not bool(postponed or manual)
+
+
+@pytest.mark.parametrize(("principal", "is_promised"), [("own", True), ("another", False)])
+def test_a_repair_promises_a_key_to_a_resource_that_names_it_only_if_that_has_a_role(
+    principal, is_promised
+):
+    disabled = with_version(healthy("microsoft.logic/workflows"), enabled=False)
+    access = with_roles(disabled, role(principal))
+    at_risk = with_unplanned(
+        ConsumersAtRisk(),
+        RecoveryOption(TRIAGE, "", keeps_name=True),
+        AzureState(Mock(principal="me"), access=access, repairs=True),
+        [access.consumers[0].resource],
+        switches_consumers=True,
+    )
+    assert at_risk.is_empty is is_promised
 
 
 @pytest.mark.parametrize(

@@ -119,7 +119,8 @@ def test_a_runbook_around_a_recovery_counts_as_that_recovery(signed):
     assert ours.summary["warnings"] == shipped.summary["warnings"]
     legs = [{**leg, "step": f"main/{leg['step']}"} for leg in shipped.summary["key_path"]]
     assert (ours.summary["key_path"], ours.summary["origin"]) == (legs, REBUILD)
-    assert purpose_of({**ours.summary, "inputs": ours.root.inputs}) is Purpose.REBUILD
+    first_record = {**ours.summary, "inputs": ours.root.inputs, "actions": {}}
+    assert purpose_of(first_record) is Purpose.REBUILD
     assert both[0].find(FAIL_OVER).left_out
 
 

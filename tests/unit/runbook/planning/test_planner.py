@@ -233,8 +233,8 @@ async def test_duration_beyond_the_objective_warns(world: World) -> None:
     world.texts["parent"] = PARENT.replace("rto: 1h", "rto: 10m")
     summary = (await world.plan(target="hsm-2")).summary
     assert summary["warnings"] == [
-        "the expected time includes 2m of waiting for people",
-        "the expected duration 22m1s is longer than the objective 10m",
+        "the expected time includes 2 min of waiting for people",
+        "the expected duration 22m01s is longer than the objective 10 min",
     ]
 
 
@@ -254,7 +254,7 @@ async def test_incident_against_a_lab_warns(world: World) -> None:
     )
     assert plan.summary["warnings"] == [
         "this incident is simulated in the lab; nothing changes in Azure",
-        "the expected time includes 2m of waiting for people",
+        "the expected time includes 2 min of waiting for people",
     ]
 
 

@@ -267,6 +267,21 @@ def test_a_repeated_copy_includes_the_follow_up_runs(story, monkeypatch):
     assert copied == ["r-later"]
 
 
+@pytest.mark.parametrize(("driven_by", "signed_by"), [("otto", ["otto"]), ("dora", ["olga"])])
+def test_an_earlier_attempt_is_copied_too_unless_it_needs_a_review(
+    story, monkeypatch, driven_by, signed_by
+):
+    deputy = story.take_over(driven_by, no_passphrase)
+    story.resume(deputy, no_passphrase, then=story.end)
+    otto = deputy if driven_by == "otto" else story.carry(deputy, "otto")
+    monkeypatch.setattr(
+        kit_transfer, "attempts_around", lambda _, run: ([story.run] * (run == "r-later"), [])
+    )
+    kit_transfer._copy_earlier_attempts(otto.home, otto.store, "r-later", story.access(), SILENT)
+    assert [head.by for head in kit_runs(otto.kit)] == signed_by
+    assert bool(unsigned_starter(otto.store, story.run)) is (driven_by == "dora")
+
+
 @pytest.mark.tools("openssl")
 def test_both_verifiers_say_that_an_unverified_person_continued_the_run(story):
     story.resume(story.olga, then=lambda: story.place.decide(ADA, "reject"))

@@ -502,7 +502,8 @@ def test_a_task_loses_its_command_when_an_unfinished_follow_up_has_created_its_r
 def test_the_result_names_a_scope_until_a_follow_up_has_searched_it(
     estate, has_searched, named, accepted
 ):
-    task = ManualTask("unchecked", "", "check: eastus is down", kinds=(UNTIL_SEARCHED,))
+    text = "check whether this hides a consumer: eastus is down"
+    task = ManualTask("unchecked", "", text, kinds=(UNTIL_SEARCHED,))
     story = estate.begin({"keys": RECOVERY["keys"], "users": "proof.users"}, **HSMS)
     story.reads("keys", evidence=recovery_stories.KEYS)
     evidence = {"without_key": [], "gaps": ["eastus is down", "an unknown principal"]}
@@ -541,3 +542,10 @@ def test_only_a_later_failback_from_the_hsm_that_was_left_ends_that_task(
     assert [task.status for task in checklist(estate, recovery)] == [status]
     note_left_behind(estate.store, recovery.run, "new", ["orders/2"], failback.now)
     assert [task.status for task in checklist(estate, recovery)] == ["open"]
+
+
+def test_a_task_without_room_for_its_record_keeps_its_kinds():
+    listed = [ManualTask(name, "Ann", name * 200_000, kinds=(name,)) for name in "ab"]
+    outputs = store_tasks(listed, "new")
+    assert (len(outputs["manual_tasks"]), list(outputs["task_kinds"].values())) == (1, ["b"])
+    assert [task.kinds for task in tasks_in(outputs)] == [("a",), ("b",)]

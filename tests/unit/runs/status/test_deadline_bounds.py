@@ -19,7 +19,7 @@ def view_of(summary):
     return SimpleNamespace(
         root=SimpleNamespace(
             status=RunStatus.RUNNING,
-            first_record={"inputs": INPUTS},
+            first_record={"inputs": INPUTS, "actions": {}},
             created_ms=0,
             lost_again_ms=None,
         ),
@@ -109,7 +109,7 @@ def test_a_run_has_no_deadline_if_it_is_known_to_have_no_database(
 ):
     summary = SUMMARY | outage_summary([], discovery, is_assumed=False)
     view = view_of(summary)
-    first_record = {"inputs": child_inputs, "path": ["child"]}
+    first_record = {"inputs": child_inputs, "path": ["child"], "actions": {}}
     view.states["child"] = SimpleNamespace(
         status=RunStatus.RUNNING, first_record=first_record, steps={}
     )
@@ -138,7 +138,9 @@ def test_a_run_expects_the_measured_delay_of_people_until_they_have_answered(
     view.key_path, view.root.created_ms = path, 0
     approval = SimpleNamespace(status=SimpleNamespace(is_done=is_approved), began_ms=0, error=None)
     view.states["root"] = SimpleNamespace(
-        status=RunStatus.RUNNING, first_record={"path": []}, steps={"approve": approval}
+        status=RunStatus.RUNNING,
+        first_record={"path": [], "actions": {}},
+        steps={"approve": approval},
     )
     assert estimate_for_plan(view.plan.summary, INPUTS, [], 0).at_ms == 94 * MINUTE_MS
     assert estimate_for_run(view, now * MINUTE_MS).at_ms == keys_back * MINUTE_MS
@@ -153,7 +155,7 @@ def test_a_plan_expects_the_quicker_measured_time_that_its_option_showed():
 def test_a_region_failover_has_the_deadline_of_its_rebuild():
     outage = outage_summary([], {}, is_assumed=False, region_window_ms=30 * MINUTE_MS)
     view = view_of(SUMMARY | outage)
-    view.root.first_record = {"inputs": {"incident_at": INPUTS["incident_at"]}}
+    view.root.first_record["inputs"] = {"incident_at": INPUTS["incident_at"]}
     estimate = estimate_for_run(view, 0)
     assert (estimate.ends_ms, estimate.may_be_cached) == (instant_ms("2026-11-18T10:34:00Z"), True)
 

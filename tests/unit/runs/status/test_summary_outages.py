@@ -37,5 +37,5 @@ def test_status_says_what_is_tried_again_since_when_and_until_when(view):
 def test_the_board_shows_a_wait_and_no_failure(view):
     lines = "\n".join(render(view, view.root.created_ms + 60_000, 240))
     assert "tried again" in lines
-    assert "19m" in lines
+    assert "19 min" in lines
     assert "✗" not in lines
