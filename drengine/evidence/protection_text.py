@@ -71,6 +71,7 @@ def protection_details(
     lines = []
     if protection.databases:
         total = protection.databases - protection.databases_on_partner
+        total += protection.databases_not_awaited
         lines.append(f"{format_database_count(protection.databases_online, total)}.")
     lines += [f"Missing: {_describe_missing(resource)}." for resource in missing]
     if any(resource.id for resource in missing):

@@ -97,6 +97,7 @@ class DatabaseCount(NamedTuple):
         written_off: the databases of written-off instances, which `total` lacks.
         on_partner: the lost copies, in either number, of databases that serve from the partner.
         on_servers: how many of `total` are on SQL Database servers.
+        not_awaited: the databases that were already restoring or offline, which `total` lacks.
     """
 
     online: int
@@ -106,11 +107,12 @@ class DatabaseCount(NamedTuple):
     written_off: int = 0
     on_partner: int = 0
     on_servers: int = 0
+    not_awaited: int = 0
 
     @property
     def known(self) -> int:
         """How many databases are known. People are shown this, and JSON has `total`."""
-        return self.total + self.written_off - self.on_partner
+        return self.total + self.written_off + self.not_awaited - self.on_partner
 
     @property
     def remarks(self) -> str:
@@ -366,8 +368,10 @@ def count_databases(facts: EvidenceFacts) -> DatabaseCount:
     # A paused database has its key, and resumes with the next connection.
     online += sum(is_online(status) or is_paused(status) for status in on_servers.values())
     total = len({*databases, *on_servers})
+    not_awaited = len({database.name for database in facts.not_awaited} - databases)
     return DatabaseCount(
-        online, total, len(to_reseed), without, written_off, on_partner, len(on_servers)
+        *(online, total, len(to_reseed), without),
+        *(written_off, on_partner, len(on_servers), not_awaited),
     )
 
 
@@ -416,7 +420,11 @@ def count_present_databases(
         online + comparison.databases_on_partner + len(list_not_arrived(recovery, comparison))
     )
     total = max(comparison.databases, at_least)
-    present = DatabaseCount(online, total, 0, without, on_partner=comparison.databases_on_partner)
+    present = DatabaseCount(
+        *(online, total, 0, without),
+        on_partner=comparison.databases_on_partner,
+        not_awaited=max(comparison.databases + comparison.databases_not_awaited - total, 0),
+    )
     # A comparison lists no databases of servers, but counts a server with one that is inaccessible.
     statuses = recovery.users.server_databases.values() if recovery.users else ()
     has_all_keys = comparison.key_count is not None and not comparison.key_count.is_partial

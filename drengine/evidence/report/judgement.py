@@ -385,7 +385,7 @@ def _is_incomplete(recovery: EvidenceFacts) -> bool:
     """Whether a recovery that passed has left a database, a consumer or a scope unconfirmed."""
     count, users = count_databases(recovery), recovery.users
     unconfirmed = (
-        count.online < count.known,
+        count.online + count.not_awaited < count.known,
         count.without,
         users and (users.without_key or users.gaps),
         not users and not all(row.is_switched for row in consumers_of(recovery)),

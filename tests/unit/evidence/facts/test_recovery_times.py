@@ -505,6 +505,17 @@ def test_a_lost_instance_that_no_inventory_has_is_recovered_with_a_doubt(
     assert [label for label, _ in remarks] == ["Serving", "Waiting", *labels]
 
 
+@pytest.mark.parametrize("compared", [1, 2])
+def test_a_comparison_counts_a_database_that_is_being_created_once(run, steps, compared):
+    facts, _ = run(steps())
+    statuses = {"a/one": "Online", "a/two": "Creating"}
+    comparison = ProtectionFacts(
+        facts.run, databases=compared, databases_online=1, database_statuses=statuses
+    )
+    databases = count_present_databases(facts, comparison)
+    assert (databases.online, databases.known, databases.total) == (1, 2, compared)
+
+
 @pytest.mark.parametrize(("second", "known"), [(ON_PARTNER, (1, 2)), (WRITTEN_OFF, (2, 3))])
 def test_a_comparison_counts_a_database_once_where_it_serves(run, steps, second, known):
     facts, _ = run(steps())

@@ -248,7 +248,7 @@ def test_secondaries_that_need_reseeding_are_counted_everywhere(run):
 
 def test_a_count_says_which_instance_it_lacks(run):
     it = run(users=NO_ONE | {"without_key": [INSTANCE, DISKS]})
-    assert count_databases(it.facts) == (4, 4, 0, ("milate",), 0, 0, 0)
+    assert count_databases(it.facts) == (4, 4, 0, ("milate",), 0, 0, 0, 0)
 
 
 def test_an_instance_of_the_inventory_that_was_not_found_is_named(run):
@@ -261,7 +261,7 @@ def test_an_instance_of_the_inventory_that_was_not_found_is_named(run):
 
 def test_a_copy_that_was_online_and_is_lost_later_is_counted_once(run):
     facts = replace(run().facts, lost_copies=("sqlmi-neu/orders",))
-    assert count_databases(facts) == (3, 4, 1, (), 0, 0, 0)
+    assert count_databases(facts) == (3, 4, 1, (), 0, 0, 0, 0)
 
 
 @pytest.mark.parametrize("kind", ["history", "failover_group", "retention", "tags"])
@@ -314,8 +314,9 @@ def test_a_database_that_was_restoring_before_is_named_and_the_run_has_recovered
     (online,) = [criterion for criterion in it.facts.criteria if criterion.id == "D1"]
     assert (it.facts.verdict, count_databases(it.facts)) == (
         Verdict.RECOVERED,
-        (4, 4, 0, (), 0, 0, 0),
+        (4, 4, 0, (), 0, 0, 0, 1),
     )
+    assert "4 of 5 managed instance databases online." in it.ended.lines()
     assert online.statement.endswith("except those that were restoring or offline")
     assert f"The run didn't wait for mi-a/new (Restoring), because {why}." in it.ended.lines()
     assert f"<code>mi-a/new</code> is Restoring, and {why}." in render_html(it.facts)
