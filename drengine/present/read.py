@@ -83,6 +83,7 @@ from drengine.present.reading import (
     list_idle_keys,
     store_of,
     with_spare_keys,
+    without_refuted_errors,
 )
 from drengine.present.scout import scouting
 from drengine.runbook.types.plan import CloudIdentity
@@ -174,6 +175,7 @@ class TenantReader:
         current = await each(
             partial(without_ended_causes, self.cloud, key_lost_ms), list(stores.values())
         )
+        current = [without_refuted_errors(store, users, key_lost_ms) for store in current]
         ids = {user.consumer.id.lower() for user in users}
         tenant = TenantReading(
             self.where,

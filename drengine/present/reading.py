@@ -13,7 +13,8 @@ from drengine.common.azure_ids import is_same_uri
 from drengine.common.errors import AzureError
 from drengine.estate.access.chain import Diagnosis
 from drengine.estate.access.diagnose import diagnose
-from drengine.estate.access.reading import AccessReading, Unread
+from drengine.estate.access.reading import AccessReading, ConsumerAccess, Unread
+from drengine.estate.access.reasons import KEY_CODES
 from drengine.estate.access.several_keys import with_spare_stores
 from drengine.estate.azure_resources import (
     Consumer,
@@ -23,7 +24,10 @@ from drengine.estate.azure_resources import (
     InstanceKey,
     KeyVersion,
 )
+from drengine.estate.consumers.auto_heal import NOTICE_MS, latest_deadline_ms
+from drengine.estate.consumers.database_status import is_online
 from drengine.estate.consumers.key_users import key_and_version
+from drengine.estate.consumers.kinds import MANAGED_INSTANCE
 from drengine.estate.consumers.two_copies import CopiesReading
 from drengine.estate.stopped_consumers import is_stopped
 from drengine.runbook.types.plan import CloudIdentity
@@ -74,6 +78,43 @@ class KeyStoreReading:
     def diagnosis(self) -> Diagnosis:
         """The diagnosis of the keys in use."""
         return diagnose(self.in_use)
+
+
+def without_refuted_errors(
+    store: KeyStoreReading, users: Sequence[KeyUser], key_lost_ms: Mapping[str, int]
+) -> KeyStoreReading:
+    """Return a store without SQL's old errors about a key version that is in use again.
+
+    A lost secondary keeps its error until it is reseeded. By the end of its auto-heal window, every
+    other instance would have noticed the same fault of the key, so one that is online refutes it.
+    The database stays an outage: its own role and network may still be broken.
+    """
+    if not key_lost_ms:
+        return store  # the common case, in which no store is diagnosed twice
+    reading = store.in_use
+    online = {
+        user.consumer.id for user in users if any(is_online(row.status) for row in user.databases)
+    }
+    working = {
+        key_and_version(access.key_in_use)
+        for access in reading.consumers
+        if access.resource.type == MANAGED_INSTANCE and access.resource.id in online
+        if not (access.inaccessible or access.unread)
+    }
+
+    def without_errors(access: ConsumerAccess) -> ConsumerAccess:
+        lost_ms = key_lost_ms.get(access.resource.id.lower())
+        if lost_ms is None or reading.read_ms < latest_deadline_ms(lost_ms + NOTICE_MS):
+            return access
+        databases = []
+        for row in access.inaccessible:
+            version = key_and_version(row.reason_key or access.key_in_use)
+            is_refuted = row.reason_code in KEY_CODES and version in working
+            databases.append(replace(row, reason_code="", reason="") if is_refuted else row)
+        return replace(access, inaccessible=tuple(databases))
+
+    consumers = tuple(map(without_errors, reading.consumers))
+    return replace(store, in_use=replace(reading, consumers=consumers))
 
 
 def with_spare_keys(stores: Sequence[KeyStoreReading]) -> tuple[KeyStoreReading, ...]:

@@ -15,7 +15,12 @@ from campaigns.estates.accidents.alarm_judge import (
 )
 from campaigns.estates.incidents.messages import ALL_CLEAR, Event
 from campaigns.harm import Harm
-from campaigns.walks.reads import Reads, is_lost_primary_provable, is_provable
+from campaigns.walks.reads import (
+    Reads,
+    has_unproved_secondary,
+    is_lost_primary_provable,
+    is_provable,
+)
 from campaigns.walks.state import ConsumerState, LabState
 
 _QUIET_MS = 30 * 60_000
@@ -36,7 +41,7 @@ class AlarmJudge:
         down = [row for row in state.consumers if row.needs_key]
         self._known_down &= {row.name for row in down}
         self._known_down |= {row.name for row in down if is_provable(row, state, reads)}
-        lasting, over = self._list_lasting(state), self._list_over(events, state, now_ms)
+        lasting, over = self._list_lasting(state), self._list_over(events, state, reads, now_ms)
         faults = [
             *wrong_all_clears(events, self._judged, lasting, over),
             *_swallowed(list_open(events), state, reads),
@@ -61,12 +66,15 @@ class AlarmJudge:
             Incident(group.name, NO_PRIMARY) for group in state.list_without_primary()
         }
 
-    def _list_over(self, events: Sequence[Event], state: LabState, now_ms: int) -> set[Incident]:
+    def _list_over(
+        self, events: Sequence[Event], state: LabState, reads: Reads, now_ms: int
+    ) -> set[Incident]:
         """Return what needs its all-clear now. That of a silence which has recurred may wait."""
         self._over_since_ms = {
             incident: self._over_since_ms.get(incident, now_ms)
             for incident in list_open(events)
             if _is_well(incident.name, state) and not (state.lost_regions or state.is_throttled)
+            if not has_unproved_secondary(incident.name, state, reads)
         }
         cleared = {Incident.of_event(event) for event in events if event["type"] == ALL_CLEAR}
         return {

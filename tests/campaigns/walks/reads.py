@@ -96,6 +96,12 @@ def is_lost_primary_provable(group: GroupState, state: LabState, reads: Reads) -
     return not any(primary.id in read for read in reads.throttled)
 
 
+def has_unproved_secondary(store: str, state: LabState, reads: Reads) -> bool:
+    """Whether a lost secondary's role is withheld. No database of it can show that it has one."""
+    users = (row for row in state.consumers if store in row.stores)
+    return any(row.awaits_reseeding for row in users) and _are_roles_hidden(store, state, reads)
+
+
 def has_reason_to_be_unread(name: str, state: LabState, reads: Reads) -> bool:
     """Whether the lab withheld anything about a consumer or store; for another scope, anything."""
     own = rf"(?<![\w-]){re.escape(name)}(?![\w-])"

@@ -242,6 +242,17 @@ def test_an_alarm_for_an_inaccessible_secondary_is_false_while_its_primary_works
 
 
 @pytest.mark.parametrize(
+    ("log", "is_due"), [(reads(), True), (reads("hsm.managedhsm.azure.net/roleassignments"), False)]
+)
+def test_a_lost_secondary_needs_an_all_clear_only_if_its_role_can_be_read(log, is_due):
+    secondary = replace(MI_B, is_inaccessible=True, awaits_reseeding=True)
+    judge = AlarmJudge()
+    alarm = {"type": LOSS, "subject": "hsm/hsm", "data": {"incident": "hsm/no-key"}}
+    faults = judge.judge([alarm], replace(WELL, consumers=(MI_A, secondary)), log, 0)
+    assert any("gets no all-clear" in fault for fault in faults) == is_due
+
+
+@pytest.mark.parametrize(
     ("user", "lasts"),
     [
         (replace(MI_B, is_silent=True), False),

@@ -26,7 +26,8 @@ from drengine.lab.store import Tx
 
 APPLICATION = "0f0f0f0f-0000-4000-8000-000000000003"
 """It keeps its secrets in the vaults, and uses no key."""
-_WITHHOLDING = frozenset({Rough.REFUSED_VALIDATION, Rough.REFUSED_LOG, Rough.SILENT_LOG})
+_WITHOUT_LOG = frozenset({Rough.REFUSED_LOG, Rough.SILENT_LOG})
+_WITHHOLDING = _WITHOUT_LOG | {Rough.REFUSED_VALIDATION}
 _OFFICER = "Key Vault Crypto Officer"
 _ENCRYPTION_USER = "Key Vault Crypto Service Encryption User"
 
@@ -139,17 +140,20 @@ class VaultAzure(AccidentAzure):
         return [row for row in visible if row.is_inaccessible and row.needs_key]
 
     def list_untested_secondaries(self) -> list[ConsumerState]:
-        """Return the lost secondaries whose repaired endpoint only a key validation can show.
+        """Return the lost secondaries of which Reader can't prove that they only await reseeding.
 
-        They keep SQL's network error until they are reseeded. If their vault was deleted, too,
-        the activity log explains that error.
+        Only the activity log shows that auto-heal has ended. And they keep SQL's network error
+        until they are reseeded, so only a key validation shows a repaired endpoint. If their vault
+        was deleted, too, the activity log explains that error.
         """
+        with self._changing() as tx:
+            consumers = read_state(tx, self.lab["object_id"]).consumers
+        lost = [row for row in consumers if row.awaits_reseeding and not row.lacks_key]
+        if not _WITHOUT_LOG.isdisjoint(self._story.rough_kinds):
+            return lost
         disasters = self._accident.disasters
         if OF_ENDPOINTS.isdisjoint(disasters) or "vault-deleted" in disasters:
             return []
-        with self._changing() as tx:
-            consumers = read_state(tx, self.lab["object_id"]).consumers
-        lost = (row for row in consumers if row.awaits_reseeding and not row.lacks_key)
         return [row for row in lost if self._vault in row.stores]
 
     def withholds_proof_of_reseeding(self) -> bool:
