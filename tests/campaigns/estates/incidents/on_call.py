@@ -305,7 +305,7 @@ class Operator:
             "^storage_identity: ": self._azure.lab["identity"]["id"],
             "^container_url: ": self._azure.container_url,
             "^target_container_url: ": self._azure.second_container_url,
-            "Which file is that of|Type its number or a path": folders.RIGHT_DOMAIN,
+            "Which file is that of|Type its number or a path": self._name_domain,
             "The kit's words": lambda _: self._people.ask_owner_for_words(),
             "Create a new key": "y",
             "Your name": DEPUTY,
@@ -325,6 +325,12 @@ class Operator:
             "^location": answers["^location: "],
             "^Your role": lambda terminal: terminal.find(r"Your role \((\S+)"),
         }
+
+    def _name_domain(self, _: Terminal) -> str:
+        """Name the right file. The custodians bring it if only another HSM's is offered."""
+        if self.lone_wrong_domain:
+            self._add_right_domain()
+        return folders.RIGHT_DOMAIN
 
     def _look_for_restore(self, terminal: Terminal) -> str:
         """Say whether a restore that another machine may have sent has reached Azure."""
@@ -677,10 +683,13 @@ class Operator:
 
     def _find_right_domain(self) -> None:
         """Put the right file beside the wrong one, and cancel the run that has failed."""
+        self._add_right_domain()
+        self._cancel(self.journal.open_runs[-1].root_run)
+
+    def _add_right_domain(self) -> None:
         self.happened.add("wrong-domain")
         self.lone_wrong_domain = ""
         folders.add_right_domain(self._azure, self._people.machine(self.machine))
-        self._cancel(self.journal.open_runs[-1].root_run)
 
     def _replace_endpoints(self) -> None:
         """Have the network team fill in and run the printed commands for each of its endpoints."""
