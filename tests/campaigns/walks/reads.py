@@ -18,6 +18,7 @@ _REFUSALS = (403, 429)
 _GRAPH = r"/microsoft\.resourcegraph/resources$"
 _GROUPS = "/instancefailovergroups"
 _STORE_LISTS = r"/microsoft\.keyvault(/locations/[^/]+)?/(deleted)?(vaults|managedhsms)$"
+_STORE_READS = r"^management\..*/(vaults|managedhsms)(/[^/]+)?$"
 
 
 @dataclass(frozen=True)
@@ -69,10 +70,12 @@ def is_provable(consumer: ConsumerState, state: LabState, reads: Reads) -> bool:
 def list_provably_silent(state: LabState, reads: Reads) -> frozenset[str]:
     """A store that gives no response may be private, unless Resource Manager has lost it, too.
 
-    A store that has sent a 429 in place of its 503 shows no silence.
+    A 429 in place of a 503 shows neither the store's silence, nor that Resource Manager lost it.
     """
     throttling = {read.partition(".")[0] for read in reads.throttled}
-    return (state.lost_stores | state.failing_stores) - throttling
+    is_search_throttled = any(re.search(_STORE_READS, read) for read in reads.throttled)
+    lost = frozenset() if is_search_throttled else state.lost_stores
+    return (lost | state.failing_stores) - throttling
 
 
 def is_hidden(consumer: ConsumerState, reads: Reads) -> bool:

@@ -274,6 +274,16 @@ def test_only_a_vaults_own_throttling_hides_its_silence(read, expected):
     assert is_provable(FAILING.find("disks"), FAILING, log) == expected
 
 
+@pytest.mark.parametrize(
+    ("read", "expected"),
+    [(f"{ARM}/providers/microsoft.keyvault/vaults/kv", False), (KEY_IN_MANAGER, True)],
+)
+def test_a_lost_vault_may_be_private_while_resource_manager_throttles_its_search(read, expected):
+    state = replace(FAILING, failing_stores=frozenset(), lost_stores=frozenset({"kv"}))
+    log = Reads(withheld=frozenset({read}), throttled=frozenset({read}))
+    assert is_provable(state.find("disks"), state, log) == expected
+
+
 def test_the_all_clear_of_a_silence_that_has_recurred_may_wait_for_30_minutes():
     scans = [(FAILING, LOSS), (WELL, ALL_CLEAR), (FAILING, LOSS), *[(WELL, "")] * 3]
     assert list_wrong_scans("silent-store", *scans) == [5]
