@@ -16,6 +16,7 @@ from drengine.estate.differences.check_snapshot import STANDBY, Resource
 from drengine.estate.differences.keys import VersionId, why_unusable
 from drengine.estate.differences.records import Fix
 from drengine.estate.differences.roles import Role
+from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.estate.inventory import FailoverGroupEntry, HsmEntry, KeyEntry
 
 _SET_ATTRIBUTES: Final = "az keyvault key set-attributes --hsm-name {} -n {} --version {}"
@@ -44,6 +45,15 @@ def restore_key_command(
     """Return the command that restores one key from a backup. See `RESTORE_NEEDS_PURGE`."""
     restore = command("az keyvault restore start --hsm-name {} --key-name {}", hsm, key)
     return f"{restore} {storage_options} {command('--backup-folder {}', folder)}"
+
+
+def crypto_auditor_command(hsm: str, principal: str) -> str:
+    """Return the command that assigns the role which can read keys and roles, but use no key."""
+    return command(
+        "az keyvault role assignment create --hsm-name {} --scope / --role {}"
+        " --assignee-object-id {}",
+        *(hsm, CRYPTO_AUDITOR, principal),
+    )
 
 
 def crypto_officer_command(hsm: str, principal: str = "OBJECT_ID") -> str:

@@ -17,7 +17,7 @@ from drengine.estate.access.vault_requests import reading_command
 from drengine.estate.consumers.gaps import shared_cause_of
 from drengine.estate.consumers.key_users import list_path
 from drengine.estate.consumers.kinds import LISTED, MANAGED_INSTANCE, kind_of
-from drengine.estate.hsm.roles import CRYPTO_AUDITOR
+from drengine.estate.differences.fixes import crypto_auditor_command
 from drengine.estate.request_failures import FailedRead, Failure, SharedCause, find_shared_cause
 from drengine.present.outages import OutageKind, list_outages, name_of
 from drengine.present.reading import SCOPES_PATH, KeyStoreReading, TenantReading
@@ -194,8 +194,7 @@ def _unread_inside(reading: AccessReading, what: str, why: Unread, principal: st
         advice = f"Scan from a network that can reach the {reading.noun}."
     elif why.barrier is Barrier.ROLE and vault is None:
         advice = "The local role Managed HSM Crypto Auditor shows them, and can't use a key."
-        grant = "az keyvault role assignment create --hsm-name {} --scope / --role {}"
-        line = command(f"{grant} --assignee-object-id {{}}", name, CRYPTO_AUDITOR, principal)
+        line = crypto_auditor_command(name, principal)
     elif why.barrier is Barrier.ROLE and vault and vault.live and not vault.live.uses_roles:
         advice = "An access policy with the key permissions get and list shows them."
         line = reading_command(vault.live, principal)

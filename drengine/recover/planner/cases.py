@@ -43,6 +43,7 @@ from drengine.estate.consumers.kinds import (
     kind_of,
 )
 from drengine.estate.consumers.named_servers import title_of, warn_against_restart
+from drengine.estate.differences.fixes import crypto_auditor_command
 from drengine.estate.differences.replaced import Evidence
 from drengine.estate.hsm.lineage import lineage_of
 from drengine.estate.hsm.production import advise_signature
@@ -887,8 +888,14 @@ def _report_no_known_outage(present: Present) -> Offer:
         if chain.consumer.type in (MANAGED_INSTANCE, SQL_SERVER)
         if set(list_unread_links(chain)) - {Link.NETWORK}
     ]
+    with_unread_key = [
+        chain.consumer.name
+        for chain in azure.diagnosis.chains
+        if chain.verdict.is_counted and Link.KEY in list_unread_links(chain)
+    ]
+    if unproved := list(dict.fromkeys([*cached, *with_unread_key])):
+        unchecked.insert(0, f"the key access of {format_names(unproved)}")
     if cached:
-        unchecked.insert(0, f"the key access of {format_names(cached)}")
         other_advice = f"{_CACHED_KEY} {other_advice}"
     not_checked = f"Not checked: {format_names(unchecked)}"
 
@@ -906,6 +913,8 @@ def _report_no_known_outage(present: Present) -> Offer:
         )
         advice = [f"If an application is down, check these first. {other_advice}"]
         advice += _advise_other_network(azure)
+        if with_unread_key:
+            advice += _advise_reading_role(present)
     elif lost.standby:
         problem = f"{state}: it is not lost; nothing was changed"
     else:
@@ -925,6 +934,19 @@ def _advise_other_network(azure: AzureState) -> list[str]:
             why = key.unread.text
             return [f"To check the keys, run this from a network that can reach the HSM: {why}."]
     return []
+
+
+def _advise_reading_role(present: Present) -> list[str]:
+    """Return how to check the keys, if this account has no role to read them."""
+    keys = present.azure.access.keys if present.azure.access else ()
+    if not any(key.unread and key.unread.barrier is Barrier.ROLE for key in keys):
+        return []
+    grant = crypto_auditor_command(present.lost.name, present.azure.where.principal)
+    advice = (
+        "To check the keys, get a role to read them, which can take ten minutes to work (to revoke"
+        " it later, replace create with delete)"
+    )
+    return [f"{advice}: {grant}", f"Then: {present.retry()}"]
 
 
 def _list_untested(azure: AzureState) -> list[str]:

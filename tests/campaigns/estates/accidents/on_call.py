@@ -24,11 +24,12 @@ _COMMAND = re.compile(r"(?m)(?:^ *|^Next: |^ +command +|lab exec -- )((?:az [a-z
 NETWORK_IS_NAMED = re.compile("private endpoint|resolves in the instance's network")
 _ON_HSM = re.compile("az keyvault (?:key|role) ")
 _REVOKE_LATER = "to revoke it later, replace create with delete"
+_CANNOT_READ_KEYS = "get a role to read them"
 _REFUSED = re.compile("firewall refuses this machine|Client address")
 _CAUSE_COMES_FIRST = "Remove that cause first"
 _OPENS_TO_ALL = "--default-action Allow"
 _MAY_NEED_REPEATING = "a new role can take ten minutes"
-_STEP_FAILED = 4
+_STEP_FAILED, _WAITING = 4, 5
 _PATIENCE_MS = 2 * MINUTE_MS
 _LONGEST_STANDSTILL_MS = 90 * MINUTE_MS
 _LONGEST_RESEEDING_MS = 300 * MINUTE_MS
@@ -67,7 +68,10 @@ class AccidentOperator(Operator):
             requests = journal.requests()
             if not terminal.is_running:
                 # A step may have run out of time while the teams were removing its cause.
-                self._is_worth_repeating |= has_repaired and terminal.code == _STEP_FAILED
+                self._is_worth_repeating |= has_repaired and terminal.code in (
+                    _STEP_FAILED,
+                    _WAITING,
+                )
                 return
             standstill_ms = room.clock.now_ms() - max(journal.newest_ms, began_ms)
             is_broken = self._azure.read_broken_links()
@@ -141,6 +145,9 @@ class AccidentOperator(Operator):
 
     def _follow_advice(self) -> bool:
         """As a last resort, move to a machine from which the HSM can be read."""
+        # An earlier incident may have ended as protected, which says nothing about this one.
+        if _CANNOT_READ_KEYS in self.terminal.text and self._pass_on_tasks():
+            return True
         if super()._follow_advice():
             return True
         is_refused = self._accident.is_outside and _REFUSED.search(self.terminal.text)
@@ -164,13 +171,14 @@ class AccidentOperator(Operator):
         return bool(has_task) and not (is_limited or "no-kit" in self._story)
 
     def _needs_own_role(self) -> bool:
-        """The operator asks for a role only if the run stops without it."""
-        return self._has_stopped()
+        """The operator asks for a role only if the run stops, or can't begin, without it."""
+        return self._has_stopped() or _CANNOT_READ_KEYS in self.terminal.text
 
     def revoke_own_roles(self) -> None:
         """Give back the roles that came with that advice."""
         for command in self._own_grants:
             self._run_az(command.replace(" create ", " delete "))
+        self._own_grants.clear()
 
     def _lacks_record_of_endpoints(self) -> bool:
         return "private" in self._story and "no-kit" in self._story

@@ -166,6 +166,7 @@ class AccidentStage:
         self._azure.place_operator()
         operator.recover()
         self._await_postgres()
+        operator.revoke_own_roles()
         faults += self._judge_ending()
         faults += self._judge_times(operator.journal.facts())
         self._wrap_up()

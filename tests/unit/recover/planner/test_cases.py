@@ -31,6 +31,7 @@ from drengine.estate.differences.check_snapshot import MISSING
 from drengine.estate.differences.replaced import Evidence
 from drengine.estate.differences.replacement import ReplacementHsm
 from drengine.estate.hsm.lineage import Lineage, Relative, predecessor_tag, succession
+from drengine.estate.hsm.roles import CRYPTO_AUDITOR
 from drengine.estate.hsm.standby import Standby
 from drengine.recover.planner.cases import Case, Present, decide_offer
 from drengine.recover.planner.lost_region import RegionLoss
@@ -464,6 +465,17 @@ def test_keys_that_this_machine_cannot_reach_are_checked_from_another_network(ba
     way_out = f"To check the keys, run this from a network that can reach the HSM: {unread.text}."
     assert offered.case is Case.NO_KNOWN_OUTAGE
     assert (way_out in offered.advice) is (barrier in (Barrier.FIREWALL, Barrier.NETWORK))
+
+
+@pytest.mark.parametrize("barrier", Barrier)
+def test_all_is_not_well_while_the_key_of_a_running_server_cannot_be_read(barrier):
+    server = replace(inaccessible(POSTGRES_SERVER), state="Ready")
+    unread = KeyRead(server.key_uri, Unread(barrier, "403"))
+    offered = offer(access=replace(reading_of((server, "")), keys=(unread,)))
+    grants = [line for line in offered.advice if f"--role {CRYPTO_AUDITOR}" in line]
+    assert (offered.case, offered.is_well) == (Case.NO_KNOWN_OUTAGE, False)
+    assert f"Not checked: the key access of {server.name}" in offered.problem
+    assert len(grants) == (barrier is Barrier.ROLE)
 
 
 def test_ten_quiet_minutes_are_not_said_to_rule_out_a_network_fault():
