@@ -91,6 +91,7 @@ class Stage:
         self._at_stake: set[tuple[str, str]] = set()
         self._intrusion_ms = self._hsm_lost_ms = 0
         self._began_ms = self._lost_ms = self._down_ms = self._first_call = 0
+        self._last_call_before_new_key = 0
         self._ends: dict[str, tuple[Truth, int]] = {}
         self._ended_on: dict[str, str] = {}
         self._judged: set[str] = set()
@@ -310,6 +311,7 @@ class Stage:
         if "key-created" in story and judge.serving_hsms(azure.truth()):
             self._played.happened.add("key-created")
             self._served.add(azure.create_key())
+            self._last_call_before_new_key = self._last_call
             azure.wait(minutes=5)
         has_world = not story.ingredients.isdisjoint(WORLD)
         if self._has_kit and ("daily-check" in story or has_world):
@@ -515,11 +517,17 @@ class Stage:
             spoiled = {call["target"] for call in calls if call["effect"] == "hsm.activated"}
             self._limits = replace(self._limits, blocked_names=self._limits.blocked_names | spoiled)
 
+    def _is_outdated_refresh(self, call: dict[str, Any]) -> bool:
+        """Whether a standby was restored before a key was created, so that it needs that again."""
+        is_refresh = call["effect"] == "hsm.restore" and "-standby/" in call["target"]
+        return is_refresh and call["seq"] <= self._last_call_before_new_key
+
     def _judge_runs(self) -> None:
         """Judge the verdicts of the runs that have ended, and what they have sent."""
         faults, operator = self._played.faults, self._operator
         calls, teams = commands.log(self._azure.home, self._first_call), self._azure.teams
-        faults += judge.doubled(call for call in calls if call["principal"] != teams.principal)
+        sent = (call for call in calls if call["principal"] != teams.principal)
+        faults += judge.doubled(call for call in sent if not self._is_outdated_refresh(call))
         for view in operator.journal.recoveries:
             run = view.root_run
             if run in self._ends and run not in self._judged:
