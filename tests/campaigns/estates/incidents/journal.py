@@ -130,7 +130,7 @@ class Journal:
         requests = []
         for view in (view for view in self.open_runs if view.owner):
             for run, state in view.states.items():
-                for step in (step for step in state.steps.values() if step.status.is_waiting):
+                for step in (step for step in state.steps.values() if view.asks(run, step.id)):
                     if step.gate:
                         asked = (step.gate.seq, "approval", step.gate.approvers)
                     else:
