@@ -208,6 +208,8 @@ class PastRun:
         cancel_reason: who cancelled it, and why.
         attempt_runs: the ids of the runs in `attempts`, the newest first.
         lost: the regions that it treated as lost.
+        child_runs: its child runs that have a journal. A kill can come before a child's first
+            record, and such a child has sent nothing.
     """
 
     state: RunState
@@ -220,6 +222,7 @@ class PastRun:
     cancel_reason: str = ""
     attempt_runs: tuple[str, ...] = ()
     lost: LostRegions = field(default_factory=LostRegions)
+    child_runs: tuple[str, ...] = ()
 
 
 def _refuse_past_run(run: str) -> NoReturn:

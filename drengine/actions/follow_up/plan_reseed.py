@@ -233,9 +233,8 @@ def _with_children(ctx: StepContext, run: str) -> Iterator[PastRun]:
     """Yield a run and all runs below it, each before its children."""
     past = ctx.past_run(run)
     yield past
-    for step in past.state.steps.values():
-        for child in step.children.values():
-            yield from _with_children(ctx, child.run)
+    for child in past.child_runs:
+        yield from _with_children(ctx, child)
 
 
 def _inputs(run: PastRun) -> Mapping[str, Any]:

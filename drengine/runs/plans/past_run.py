@@ -50,6 +50,7 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
     incident_at = _find_incident_time(store.read(run), plan)
     attempts = earlier_attempts(store, run)
     discovered = as_discovered(KnownValues(part.discovery))
+    children = (child for step in state.steps.values() for child in step.children.values())
     return PastRun(
         state,
         steps_by_action(runbook, state),
@@ -61,6 +62,7 @@ def past_run(store: JournalStore, run: RunId) -> PastRun:
         _find_cancel_reason(store.read(run)),
         tuple(attempts),
         read_lost_regions(state.first_record["inputs"], discovered),
+        tuple(child.run for child in children if store.exists(child.run)),
     )
 
 

@@ -321,9 +321,9 @@ def planned(
             first_record={"inputs": {"group": GROUP} if run == "child" else inputs},
             created_ms=NOW - 3_600_000,
         )
-        return (
-            PastRun(state, {}, {"groups": groups}) if children else PastRun(state, dict(steps), {})
-        )
+        if run == "child":
+            return PastRun(state, dict(steps), {})
+        return PastRun(state, {}, {"groups": groups}, child_runs=("child",))
 
     ctx = context(azure.cloud, inventory=inventory, past_run=past)
     values = {"run": "root", "inventory": ctx.inputs["inventory"], **dict(values)}

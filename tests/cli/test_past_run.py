@@ -1,4 +1,4 @@
-"""A follow-up run counts from the incident only if a person has named its time."""
+"""What a follow-up run reads of its recovery: the incident's time, and the child runs."""
 
 from __future__ import annotations
 
@@ -37,3 +37,18 @@ def test_a_time_that_was_named_for_the_plan_is_that_of_the_incident(story):
 def test_a_time_that_was_named_later_replaces_that_of_the_plan(story):
     told = planned(story, PLANNED_AT).tell((R.NOTE, {"text": "", "incident_at": NAMED}))
     assert past_run(told.store, told.run).incident_at == NAMED
+
+
+def test_a_child_run_that_was_killed_before_its_first_record_is_not_read(story):
+    told = planned(story, NAMED).tell(
+        (R.STEP_BEGUN, {"step": "databases", "attempt": 1}),
+        (R.PROBE_ABSENT, {"step": "databases"}),
+        (R.GUARDS_HELD, {"step": "databases", "findings": []}),
+        (R.FANOUT_BEGUN, {"step": "databases", "items": [{"name": "a"}, {"name": "b"}]}),
+    )
+    for name in ("a", "b"):
+        child = {"name": name, "run": f"{told.run}/databases/{name}", "item": {}}
+        told.tell((R.CHILD_STARTED, {"step": "databases", **child}))
+    story(f"{told.run}/databases/a")
+
+    assert past_run(told.store, told.run).child_runs == (f"{told.run}/databases/a",)
