@@ -38,6 +38,8 @@ from drengine.lab import commands
 
 _PROTECTED = "protected"
 _LISTED = "moments.txt"
+_KILLED_WHILE_SENDING = "no attempt has finished. To send it"
+"""The kill can interrupt a notification, and the next command rightly says so."""
 _RECORDS_HEADLINE = re.compile(r'<h1 class="says">(.*?)</h1>')
 _CLAIMS = re.compile(r"(?:not |partly )?recovered|with losses|; protected")
 _SAME_AS_BEFORE = (
@@ -155,7 +157,8 @@ class _CancellingStage(Stage):
         operator = self._operator
         operator.after_cancel = operator.change_machine if way.changes_machine else lambda: None
         played = self.play()
-        faults = [*played.faults, *self._judge_hsms(way)]
+        faults = [fault for fault in played.faults if _KILLED_WHILE_SENDING not in fault]
+        faults += self._judge_hsms(way)
         if any("has no input" in terminal.text for terminal in operator.terminals):
             faults.append(Harm.COSMETIC.of("recover warns of an input that nobody gave"))
         if played.ending != way.ending:
@@ -222,6 +225,7 @@ def _play_lost_primary(arming: str, folder: Path, machines: Machines) -> Cancell
         (folder / on_call.OPERATOR / MOMENT_FILE).write_text(arming)
         first, _ = walk.operator.recover("", stops_at_gate=False, cancels_all=True)
         (folder / on_call.OPERATOR / MOMENT_FILE).unlink()
+        walk.azure.wait(minutes=1)  # a plan of the same millisecond would be the cancelled one
         faults = [fault.harm.of(str(fault)) for fault in walk.step(Event(FINISHED, minutes=2))]
         calls = commands.log(walk.azure.home)
         faults += judge.doubled(calls)
