@@ -5,8 +5,6 @@ Exceeding a budget is only a warning, because machines differ. `--record` also w
 seconds to `tests/durations.json`, by which the next run starts the longest files first.
 """  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import argparse
 import json
 import tomllib
@@ -29,7 +27,7 @@ def read_seconds(reports: Iterable[Path]) -> dict[str, float]:
     for report in reports:
         try:
             root = ET.parse(report).getroot()  # noqa: S314 - pytest has just written it
-        except (OSError, ET.ParseError):
+        except OSError, ET.ParseError:
             continue  # the run stopped before this suite ended
         for test in root.iter("testcase"):
             seconds[test.get("file", "unknown")] += float(test.get("time", "0"))

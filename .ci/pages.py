@@ -3,8 +3,6 @@
 A generated part is between the lines `<!-- generated: NAME -->` and `<!-- end -->`.
 """  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Writes into a folder what a system looks for beside the program: manual page and completions."""  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

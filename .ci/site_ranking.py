@@ -1,7 +1,5 @@
 """A hook of MkDocs: rank the pages with remedies first in search results, and history last."""  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 _BOOSTS: Final = {

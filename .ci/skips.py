@@ -1,7 +1,5 @@
 """Counts the skipped tests of a JUnit report; under .ci/run few reasons for a skip are accepted."""  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import os
 import re
 import runpy
@@ -34,7 +32,7 @@ def main(report: str) -> str | None:
     """Print how many were skipped and why; return what is wrong with that."""
     try:
         root = ET.parse(report).getroot()  # noqa: S314 - pytest has just written it
-    except (OSError, ET.ParseError):
+    except OSError, ET.ParseError:
         return "skipped: unknown, there is no report"
     reasons = Counter(skip.get("message", "") for skip in root.iter("skipped"))
     print(f"skipped: {reasons.total()}")  # noqa: T201

@@ -5,8 +5,6 @@ mypy itself refuses only `shape["key"]`. Without this, a reader of an optional m
 pass after that member was renamed, and would always get None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

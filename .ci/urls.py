@@ -1,7 +1,5 @@
 """Puts the project's address into the metadata of a build: that of the clone it is made from."""  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

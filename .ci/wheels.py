@@ -4,8 +4,6 @@ The folder's requirements.txt has the SHA-256 of every wheel and the options tha
 all other files. The SHA-256 of that one file therefore covers everything that can be installed.
 """  # noqa: INP001 - a script
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess
@@ -21,7 +19,7 @@ from packaging.utils import parse_wheel_filename
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 LOCKS: Final = (ROOT / "requirements.lock", ROOT / ".ci" / "ceremony.lock")
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHON: Final = (ROOT / ".python-version").read_text().strip()
 GLIBC_MINOR: Final = 28
 MARKERS: Final = {
     "Linux": {"os_name": "posix", "sys_platform": "linux", "platform_machine": "x86_64"},
@@ -36,8 +34,7 @@ PLATFORM_TAGS: Final = {
     "Windows": ["win_amd64"],
 }
 TARGETS: Final = (
-    f"Python {PYTHONS[0]} to {PYTHONS[-1]} on x86-64:"
-    f" Windows, and Linux with glibc 2.{GLIBC_MINOR} or newer"
+    f"Python {PYTHON} on x86-64: Windows, and Linux with glibc 2.{GLIBC_MINOR} or newer"
 )
 # pip looks for a relative `--find-links` folder beside the requirements file.
 OPTIONS: Final = ("--no-index", "--find-links wheels", "--only-binary :all:", "--require-hashes")
@@ -119,9 +116,8 @@ def main(wheel: Path, folder: Path) -> None:
     wheels.mkdir(parents=True)
     shutil.copy(wheel, wheels)
     for system in MARKERS:
-        for python in PYTHONS:
-            sys.stderr.write(f"Downloading the wheels for Python {python} on {system}\n")
-            download(system, python, pins, wheels)
+        sys.stderr.write(f"Downloading the wheels for Python {PYTHON} on {system}\n")
+        download(system, PYTHON, pins, wheels)
     listing.write_text(requirements_text([Requirement(pin_of(wheel)), *pins], wheels))
     sys.stdout.write(
         f"{folder} is for {TARGETS}.\n"

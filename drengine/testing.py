@@ -7,8 +7,6 @@ The engine, the journal and the action are real. Only the clock is simulated, so
         play_crashes(PUBLISH, lambda: {"page": next(pages), "notice": "The HSM is back."})
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tempfile

@@ -9,8 +9,6 @@ leaves out those marked `long`. A fixture that needs a server or a program reque
 `tools`, which marks every test that uses it.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -19,11 +19,12 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo sh .ci/packages
       - run: make test-rest JOBS="$(nproc)"
-        env:
-          PYTHON: python3.11
 
   long:
     runs-on: ubuntu-latest
@@ -39,11 +40,12 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: sudo sh .ci/packages
       - run: make test-long PARTS=${{ matrix.part }} JOBS="$(nproc)"
-        env:
-          PYTHON: python3.11
 
   accidents:
     runs-on: ubuntu-latest
@@ -54,11 +56,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       # Each run has seeds that no earlier one had. A failure prints the command that repeats it.
       - run: make accidents ACCIDENTS=8 FIRST="$((1000000 + 8 * GITHUB_RUN_NUMBER))" JOBS="$(nproc)"
-        env:
-          PYTHON: python3.11
 
   walks:
     runs-on: ubuntu-latest
@@ -69,7 +69,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make walks WALKS=20 FIRST="$((1000000 + 20 * GITHUB_RUN_NUMBER))" JOBS="$(nproc)"
-        env:
-          PYTHON: python3.11

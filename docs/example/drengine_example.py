@@ -1,7 +1,5 @@
 """Publish a notice on a status page, which is a text file here."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Play crashes against the action."""
 
-from __future__ import annotations
-
 from itertools import count
 from pathlib import Path
 

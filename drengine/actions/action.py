@@ -27,8 +27,6 @@ A module exports its `ACTIONS`, its `FACTS` (`FactSpec`) and its `DISCOVERIES` (
 and is listed in `actions/registry.py`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field

@@ -3,8 +3,6 @@
 A region that doesn't respond is never lost for that reason alone.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Check the plain files and notes that people deliver to a step."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

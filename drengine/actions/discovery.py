@@ -7,8 +7,6 @@ them, `validate` checks the members that runbooks read, and `explain` lists them
 member is accepted. `output_shapes` of an `ActionSpec` does the same check for an action's outputs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Only a runbook with a step `hsm.await_activation` does so. Without that step, it
 inventory, or end, while everyone else still sees an HSM that isn't activated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

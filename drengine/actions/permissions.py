@@ -8,8 +8,6 @@ The conditions of assignments aren't evaluated, and roles and locks can change d
 finding is only a warning, and no warning is no guarantee.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -560,7 +558,7 @@ async def _run_with_timeout(check: Awaitable[list[Finding]]) -> list[Finding]:
     try:
         async with asyncio.timeout(_DATA_PLANE_TIMEOUT_SECONDS):
             return await check
-    except (DrError, TimeoutError):
+    except DrError, TimeoutError:
         return []
 
 

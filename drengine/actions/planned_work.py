@@ -3,8 +3,6 @@
 What was done before the plan was made is no work of the plan, and is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

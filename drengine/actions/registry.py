@@ -5,8 +5,6 @@ A shipped module exports any of `ACTIONS`, `FACTS` and `DISCOVERIES`. Add a new 
 used is left out, with the reason: it must not block a recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from importlib.metadata import EntryPoint, entry_points

@@ -6,8 +6,6 @@ and uses its result. If there is neither a result nor a check, a person must dec
 command can simply run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

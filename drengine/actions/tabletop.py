@@ -5,8 +5,6 @@ the last step. Facts are read as they are now, and a rule that would stop a real
 a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -92,7 +90,7 @@ class TabletopAction(Action):
         request = f"{spec.title}: {spec.rest}" if spec.rest else spec.title
         try:
             return f"{request}; manually: {self.real.manual(ctx)}"
-        except (DrError, KeyError, TypeError, ValueError):
+        except DrError, KeyError, TypeError, ValueError:
             return request  # its command needs what only a real run has
 
     def _placeholders(self, ctx: StepContext) -> dict[str, Any]:
@@ -128,7 +126,7 @@ def _tabletop_observer(name: str, observer: Observer) -> Observer:
             ):
                 return {"not_checked": f"{ctx.target.name} does not exist"}
             return await observer(ctx)
-        except (InternalError, JournalError):
+        except InternalError, JournalError:
             raise
         except DrError as error:
             return {"not_checked": error.message}

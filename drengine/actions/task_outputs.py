@@ -1,7 +1,5 @@
 """Turn the manual tasks that an action leaves into its outputs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

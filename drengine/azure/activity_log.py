@@ -1,7 +1,5 @@
 """Read the activity log: when databases lost their key, failovers, and who changed a resource."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,9 +1,7 @@
 """Find resources in all subscriptions that the signed-in principal can read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote
 
 from drengine.azure.arm import ArmDocuments
@@ -12,8 +10,6 @@ from drengine.common.gather import Listing, read_subscriptions
 from drengine.estate.api_versions import GRAPH_API, RESOURCES_API, ROLES_API
 from drengine.estate.azure_permissions import find_missing_actions
 from drengine.estate.azure_resources import Permission
-
-T = TypeVar("T")
 
 _GRAPH: Final = "/providers/Microsoft.ResourceGraph/resources"
 _PAGE_ROWS: Final = 1000
@@ -66,7 +62,7 @@ class Tenant:
         others = [subscription for subscription in visible if subscription.lower() not in listed]
         return [*self.listed, *others], {}
 
-    async def read(
+    async def read[T](
         self,
         subscriptions: Iterable[str],
         what: str,
@@ -98,7 +94,7 @@ class Tenant:
 
         return await read_subscriptions(subscriptions, read)
 
-    async def search(
+    async def search[T](
         self,
         what: str,
         kind: str,

@@ -6,8 +6,6 @@ Names and other ids become pseudonyms; a name always gets the same one.
 Every other text becomes `<text>`: tokens, keys, signatures, security domains and the like.
 """
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import json
@@ -168,7 +166,7 @@ class ResponseCleaner:
             return None
         try:
             return self.value("", _parse_body(body))
-        except (ValueError, RecursionError, ET.ParseError):
+        except ValueError, RecursionError, ET.ParseError:
             return OTHER
 
     def _clean_header(self, name: str, value: str) -> Any:
@@ -329,7 +327,7 @@ def list_error_messages(body: bytes) -> list[str]:
     """Return the error messages in a response, unchanged."""
     try:
         return list(_find_messages("", _parse_body(body)))
-    except (ValueError, RecursionError, ET.ParseError):
+    except ValueError, RecursionError, ET.ParseError:
         return []
 
 

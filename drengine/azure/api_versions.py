@@ -4,8 +4,6 @@ Clouds get new versions at different times. If a service refuses a version, its 
 versions that it supports. An untested version is used only if the operator selects it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final

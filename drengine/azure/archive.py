@@ -4,8 +4,6 @@ Each file is read back and compared before it is protected, so that a damaged fi
 for years. To complete an interrupted upload, start it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime

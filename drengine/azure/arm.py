@@ -3,10 +3,8 @@
 Loading an SDK takes longer than these requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from azure.core.rest import HttpRequest
@@ -16,8 +14,6 @@ from drengine.azure.pipeline import Pipeline
 from drengine.azure.responses import ServiceResponse
 from drengine.common.azure_ids import region_key
 from drengine.common.canonical_json import JsonObject
-
-T = TypeVar("T")
 
 
 class ArmDocuments:
@@ -99,7 +95,7 @@ class ArmDocuments:
             what, path, version, lambda entry: entry, odata_filter=odata_filter
         )
 
-    async def collect(
+    async def collect[T](
         self,
         what: str,
         path: str,

@@ -5,8 +5,6 @@ variables, or the machine's managed identity. The caller chooses one, so that no
 during an incident which credential was used.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -22,7 +20,7 @@ from importlib import import_module
 from pathlib import Path
 from pkgutil import resolve_name
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from azure.core.credentials import AccessTokenInfo, TokenRequestOptions
 from azure.core.exceptions import AzureError as ClientError
@@ -67,7 +65,6 @@ __all__ = [
     "session_of",
 ]
 
-T = TypeVar("T")
 
 _CLI_TOKEN_LOCK: Final = threading.Lock()  # MSAL's cache file takes one user at a time
 SIGN_IN_SECONDS: Final = 60.0
@@ -293,7 +290,7 @@ def _cli_session(lab: bool, environ: Mapping[str, str]) -> AzureSession:
     )
 
 
-async def _call_cli(what: str, call: Callable[[], T]) -> T:
+async def _call_cli[T](what: str, call: Callable[[], T]) -> T:
     """Run a blocking call of the Azure CLI on a thread; raise `AzureError` if it times out."""
     try:
         return await on_thread(call, SIGN_IN_SECONDS)
@@ -451,7 +448,7 @@ def cli_subscriptions() -> list[CliSubscription]:
             )
             for account in Profile(cli_ctx=_start_cli()).load_cached_subscriptions()
         ]
-    except (CLIError, OSError, ValueError, KeyError):
+    except CLIError, OSError, ValueError, KeyError:
         return []
 
 
@@ -473,8 +470,9 @@ def _cli_account(subscription: str) -> tuple[Endpoints, SupportsTokenInfo, str, 
         with _LOADING_CLI:
             _configure_msal()
             cli = _start_cli()
-        login = Profile(cli_ctx=cli).get_login_credentials(subscription or None)
-        return _cli_endpoints(cli.cloud), *login
+        profile = Profile(cli_ctx=cli)
+        credential, subscription_id, tenant = profile.get_login_credentials(subscription or None)
+        return _cli_endpoints(cli.cloud), credential, subscription_id, tenant
     except RequestException as error:
         raise _unreachable_error("signing in with the account", error) from None
     except (CLIError, OSError, ValueError) as error:

@@ -4,20 +4,16 @@ The Azure CLI's libraries have no time limit. A result that comes too late is dr
 thread does not keep the process alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, redirect_stdout, suppress
 from threading import Thread
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def on_thread(call: Callable[[], T], seconds: float) -> T:
+async def on_thread[T](call: Callable[[], T], seconds: float) -> T:
     """Run `call` on a daemon thread, and return its result.
 
     Raises:
@@ -58,7 +54,7 @@ def restoring_stdout() -> AbstractContextManager[object]:
     return redirect_stdout(sys.stdout)
 
 
-def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
+def run_in_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine as `asyncio.run` does, but don't wait for the executor's threads at the end.
 
     The loop resolves host names on threads. If no DNS server responds, that takes up to a minute,
@@ -72,7 +68,7 @@ def run_in_loop(work: Coroutine[Any, Any, T]) -> T:
 class DaemonThreads(ThreadPoolExecutor):
     """An executor that runs each call on its own daemon thread, which doesn't delay exit."""
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Start `fn` on a new daemon thread, and return the future of its result."""
         future: Future[T] = Future()
 

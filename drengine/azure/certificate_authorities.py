@@ -4,8 +4,6 @@ OpenSSL and the Azure CLI read different variables. A session trusts what any of
 company's CA needs to be named only once.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

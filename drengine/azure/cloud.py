@@ -1,7 +1,5 @@
 """Open all Azure services over one session, and close them together."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Self

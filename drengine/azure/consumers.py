@@ -5,14 +5,12 @@ But it lags, and it has neither the keys that are linked to SQL servers nor the 
 storage accounts. So the types that a run can switch are also listed directly.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 from drengine.azure.all_subscriptions import Tenant
@@ -68,8 +66,8 @@ from drengine.estate.consumers.kinds import (
     kind_of,
 )
 
-_Errors: TypeAlias = dict[str, AzureError]
-_Documents: TypeAlias = Mapping[str, Mapping[str, Any]]
+type _Errors = dict[str, AzureError]
+type _Documents = Mapping[str, Mapping[str, Any]]
 
 _PROTECTOR: Final = "encryptionProtector/current"
 _ADDRESS: Final = re.compile(r"https://[\w.-]+(?::\d+)?(?:/\S*)?", re.IGNORECASE)

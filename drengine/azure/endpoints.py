@@ -4,8 +4,6 @@ A session sends tokens only to hosts of its own cloud. A link to any other host 
 because it could be an attempt to steal a token.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from types import MappingProxyType

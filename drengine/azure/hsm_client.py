@@ -1,7 +1,5 @@
 """Send requests to the data plane of a Managed HSM, and read and use its keys."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -9,7 +7,7 @@ from functools import cached_property, partial
 from importlib import import_module
 from itertools import chain
 from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 from azure.core.rest import AsyncHttpResponse, HttpRequest
@@ -30,8 +28,6 @@ if TYPE_CHECKING:
         KeyVaultSettingsClient,
     )
 
-
-T = TypeVar("T")
 
 _AT_ONCE: Final = 24
 _KEY_PARTS: Final = 3  # keys/NAME/VERSION
@@ -71,7 +67,9 @@ class HsmClient:
         # Every client of the library has this method.
         return self.roles.send_request(request)
 
-    async def collect(self, what: str, path: str, keep: Callable[[dict[str, Any]], T]) -> list[T]:
+    async def collect[T](
+        self, what: str, path: str, keep: Callable[[dict[str, Any]], T]
+    ) -> list[T]:
         """Read all pages of a list, and return the result of `keep` for each entry.
 
         Entries are converted page by page, because the raw list may be too large to hold in memory.
@@ -267,7 +265,7 @@ async def use_key(
     response = await client.pipeline.read(what, lambda: client.send_request(request), by_post=True)
     try:
         return decode_base64url(str(response.json()["value"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise AzureError(f"{what}: the answer carries no value") from None
 
 

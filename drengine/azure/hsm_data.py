@@ -4,15 +4,13 @@ Long operations are started without the SDK's `begin_*` methods, which lose the 
 polling fails.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 from azure.core.rest import HttpRequest
@@ -45,7 +43,6 @@ from drengine.estate.hsm.roles import find_key_operations
 if TYPE_CHECKING:
     from azure.keyvault.administration import KeyVaultRoleDefinition
 
-T = TypeVar("T")
 
 ROLE_PREFIX: Final = "Microsoft.KeyVault/providers/Microsoft.Authorization/roleDefinitions/"
 UPLOAD_STATUS_PATH: Final = "/securitydomain/upload/pending"
@@ -87,7 +84,7 @@ class AzureHsmData:
         response = await self._pipeline.read(what, lambda: self.client.send_request(request))
         try:
             return parse_transfer_key(response.json())
-        except (ValueError, KeyError, TypeError, IndexError):
+        except ValueError, KeyError, TypeError, IndexError:
             raise AzureError(f"{what}: the answer carries no certificate") from None
 
     async def start_upload(self, blob: bytes) -> Operation:
@@ -321,7 +318,7 @@ class AzureHsmData:
         """Return role GUID -> the key operations that the role allows, such as `wrap`."""
         return await self._read_role_definitions(_allowed_key_operations)
 
-    async def _read_role_definitions(
+    async def _read_role_definitions[T](
         self, parse: Callable[[KeyVaultRoleDefinition], T]
     ) -> dict[str, T]:
         """Return the result of `parse` for each role definition, by the role's GUID."""
@@ -543,7 +540,7 @@ def _certificate_jwk(der: bytes) -> dict[str, Any]:
     """Convert a DER certificate to a JSON Web Key; raise `InputFileError` unless it is RSA."""
     try:
         key = x509.load_der_x509_certificate(der).public_key()
-    except (ValueError, x509.InvalidVersion, UnsupportedAlgorithm):
+    except ValueError, x509.InvalidVersion, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, RSAPublicKey):
         raise InputFileError("a custodian's certificate is not one of an RSA key")

@@ -8,13 +8,11 @@ intent. The PUT needs Managed Identity Operator on the HSM's identities. Tags ar
 so that only policies about tags apply, and with the rest after a 400.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, unquote
 
 from drengine.azure.all_subscriptions import ALL_SUBSCRIPTIONS, Tenant
@@ -51,8 +49,6 @@ from drengine.estate.session_knowledge import (
     RecordedHsm,
     is_hsm_id,
 )
-
-T = TypeVar("T")
 
 API_VERSION: Final = KEY_VAULT.newest
 _FORBIDDEN: Final = 403
@@ -363,7 +359,7 @@ class ArmHsms:
         )
         return [lookup.live for lookup in lookups if lookup.live]
 
-    async def _list_located(
+    async def _list_located[T](
         self, read: Callable[[Sequence[str]], Awaitable[Listing[T]]]
     ) -> Listing[T]:
         """List the subscriptions of the session's HSMs. A failed search for them is a gap."""

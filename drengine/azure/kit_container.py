@@ -1,7 +1,5 @@
 """List, read and create the blobs of a kit with azure-storage-blob. None is ever overwritten."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from azure.storage.blob import BlobProperties

@@ -4,8 +4,6 @@ They come from a local endpoint over plain HTTP, so these requests use neither t
 transport nor a proxy. MSAL knows the endpoint of each kind of host.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Give the Azure CLI's sign-in library the CAs and proxy addresses that the services use."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Any
 

@@ -3,8 +3,6 @@
 An unknown status counts as running, so that a time limit decides and not a guess.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -198,7 +196,7 @@ def document_of(what: str, response: AsyncHttpResponse) -> dict[str, Any]:
     """
     try:
         document = response.json() if response.content else {}
-    except (ValueError, RecursionError, ClientError):
+    except ValueError, RecursionError, ClientError:
         document = None
     if not isinstance(document, dict):
         raise AzureError(

@@ -7,8 +7,6 @@ before sending again.
 `Retry-After` is obeyed up to ten minutes, except for the first poll of a key link or validation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -18,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from types import MappingProxyType
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from azure.core.credentials_async import AsyncTokenCredential
 from azure.core.exceptions import AzureError as ClientError
@@ -66,8 +64,6 @@ from drengine.common.read_once import known_responses
 from drengine.estate.azure_error_codes import is_unknown_refusal
 from drengine.estate.request_failures import ADVICE, Failure, why_failed
 from drengine.estate.silence import READS_FOR_SILENCE
-
-T = TypeVar("T")
 
 _UNAUTHORIZED: Final = 401
 _NOT_ACTIVATED: Final = "until it is activated"
@@ -225,7 +221,7 @@ class Pipeline:
             ],
         }
 
-    async def read(
+    async def read[T](
         self,
         what: str,
         call: Callable[[], Awaitable[T]],
@@ -259,7 +255,7 @@ class Pipeline:
         async with limit.bounding(what) if limit else nullcontext():
             return await self._read_with_retries(template, call, again=again, queues=queues)
 
-    async def _read_with_retries(
+    async def _read_with_retries[T](
         self,
         template: RequestAttempt,
         call: Callable[[], Awaitable[T]],
@@ -363,7 +359,7 @@ class Pipeline:
         is_fault = error.status >= _FAULTS and not error.is_throttling
         return bool(silence and silence.down_region) and is_fault
 
-    async def find(
+    async def find[T](
         self, what: str, call: Callable[[], Awaitable[T]], *, absent: Collection[str]
     ) -> T | None:
         """Read a resource that may not exist; return None if the service says that it doesn't.
@@ -492,7 +488,7 @@ def conflicts_as_transient(*codes: str) -> Iterator[None]:
         raise
 
 
-async def _read_once(attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) -> T:
+async def _read_once[T](attempt: RequestAttempt, call: Callable[[], Awaitable[T]]) -> T:
     """Run one try of a read, and convert the SDK's failures to `AzureError`."""
     try:
         with attempting(attempt):

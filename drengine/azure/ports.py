@@ -10,10 +10,8 @@ That means that the request had no effect; `UnknownOutcome` means that it may ha
 implementation keeps no state that would be needed after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Protocol, TypeAlias
+from typing import Any, Literal, Protocol
 
 from drengine.common.canonical_json import JsonObject
 from drengine.common.gather import Listing
@@ -58,7 +56,7 @@ from drengine.estate.storage_survival import LifecycleRule
 from drengine.runbook.types.findings import Findings
 from drengine.runbook.types.plan import CloudIdentity
 
-AuthKind: TypeAlias = Literal["azure-cli", "environment", "managed-identity"]
+type AuthKind = Literal["azure-cli", "environment", "managed-identity"]
 """The sign-in methods. There is no fallback from one to another."""
 
 

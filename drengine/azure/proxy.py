@@ -1,7 +1,5 @@
 """Read the address of the operator's proxy, and keep its password out of every text."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

@@ -4,14 +4,12 @@ All reads of a process share the limits, whichever step, guard or child run they
 whose time may run faster, the limits use the lab's clock. The workers of a fleet share the budgets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
-from typing import Final, TypeAlias
+from typing import Final
 from weakref import WeakKeyDictionary
 
 from drengine.common.clock import Clock
@@ -79,7 +77,7 @@ class Budget:
         self._filled_at = now
 
 
-MakeBudget: TypeAlias = Callable[[str, Callable[[], float]], Budget]
+type MakeBudget = Callable[[str, Callable[[], float]], Budget]
 _SHARED: Final[ContextVar[MakeBudget | None]] = ContextVar("shared budgets", default=None)
 
 

@@ -17,8 +17,6 @@ respond there, or one service there is silent and no other responds. If Azure is
 `DRENGINE_WAIT_FOR_READS=1`: every read then waits a minute.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -5,13 +5,11 @@ lost response as a request that was never sent. The exchanges that are passed on
 request ids, digests and harmless parts of the URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from drengine.azure.endpoints import host_of
@@ -72,7 +70,7 @@ class Flight:
     ahead_ms: int | None = None
 
 
-AnswerListener: TypeAlias = Callable[[Flight, float], None]
+type AnswerListener = Callable[[Flight, float], None]
 """Called with each flight that has ended, and its duration in seconds."""
 
 

@@ -1,7 +1,5 @@
 """Read and write the resources around an HSM, such as private endpoints, and look up hosts."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from functools import partial
@@ -163,7 +161,7 @@ class Resolver:
             # The final dot keeps the resolver from trying this machine's search domains.
             lookup = partial(socket.getaddrinfo, f"{host}.", None, socket.AF_INET)
             entries = await on_thread(lookup, _DNS_TIMEOUT_SECONDS)
-        except (AzureError, OSError, UnicodeError):
+        except AzureError, OSError, UnicodeError:
             return []
         return sorted({str(address[0]) for *_, address in entries})
 

@@ -4,8 +4,6 @@ Azure's member names, states and error codes consist of these words. A word that
 could be a person's name or a secret, so `azure/anonymize_response` replaces it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _WORDS: Final = """

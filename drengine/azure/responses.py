@@ -7,8 +7,6 @@ A missing list is not an empty list, and a 404 counts as "absent" only if it nam
 Other responses are temporary errors or an unknown outcome.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -437,7 +435,7 @@ def _parse_date(text: str | None) -> datetime | None:
         return None
     try:
         date = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return date.replace(tzinfo=UTC) if date.tzinfo is None else date
 

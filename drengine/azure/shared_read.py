@@ -1,17 +1,12 @@
 """Let concurrent callers share an expensive read, without giving any of them an old result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from drengine.common.errors import AzureError
 
-T = TypeVar("T")
 
-
-class SharedRead(Generic[T]):
+class SharedRead[T]:
     """Runs one read at a time. All callers that arrive during a read share the next one.
 
     Unlike a cache, it only returns what was read after the caller asked, so guards can rely on it.

@@ -4,13 +4,11 @@ The requests are written here because loading azure-mgmt-sql takes longer than s
 field that the service leaves out is read as empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 from azure.core import AsyncPipelineClient
@@ -47,8 +45,6 @@ from drengine.estate.consumers.key_users import key_and_version
 from drengine.estate.consumers.key_validation import NETWORK_CODES, KeyValidation
 from drengine.estate.consumers.retention import EVERY
 from drengine.estate.inventory import RetentionEntry
-
-_GroupedResource = TypeVar("_GroupedResource", Instance, FailoverGroup)
 
 API_VERSION: Final = SQL.newest
 
@@ -327,7 +323,7 @@ class ArmSqlInstances:
             operation = _action_operation(what, response, instance)
         except AzureError as error:
             return KeyValidation.of_error(error.service_code)
-        except (GuardError, UnknownOutcome):  # the response has no status URL that may be polled
+        except GuardError, UnknownOutcome:  # the response has no status URL that may be polled
             return KeyValidation.of_error("")
         if operation is None:
             return KeyValidation()
@@ -425,7 +421,9 @@ class ArmSqlInstances:
         subscription = part_of_id(resource, "subscriptions") or self._subscription
         return quote(group_id(subscription, name))
 
-    def _qualify_group(self, resource: _GroupedResource) -> _GroupedResource:
+    def _qualify_group[GroupedResource: (Instance, FailoverGroup)](
+        self, resource: GroupedResource
+    ) -> GroupedResource:
         """Return the resource, with a full id as its group if it is in another subscription.
 
         Commands then get both the subscription and the group.

@@ -4,15 +4,13 @@ The library makes every request through the session's transport, so the pipeline
 is loaded at the first request, because most commands need no backup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hmac
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from azure.core.async_paging import AsyncItemPaged
@@ -35,7 +33,6 @@ if TYPE_CHECKING:
     from azure.storage.blob import BlobProperties, UserDelegationKey
     from azure.storage.blob.aio import BlobServiceClient, ContainerClient
 
-T = TypeVar("T")
 
 _FOLDER_DELIMITER: Final = "/"
 _NOT_FOUND: Final = 404
@@ -247,7 +244,7 @@ class BlobStorage:
                 error.hint = _missing_role_hint(container_url)
             raise
 
-    async def _list_container(
+    async def _list_container[T](
         self,
         target: StorageTarget,
         what: str,
@@ -296,7 +293,7 @@ class BlobStorage:
         }
 
 
-async def _read_pages(url: str, listing: AsyncItemPaged[T]) -> list[T]:
+async def _read_pages[T](url: str, listing: AsyncItemPaged[T]) -> list[T]:
     """Return the entries of all pages. The library alone would follow markers endlessly."""
     entries: list[T] = []
     seen_markers = {""}

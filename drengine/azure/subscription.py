@@ -1,13 +1,11 @@
 """Read what a subscription offers and what the signed-in user may do in it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 from drengine.azure.activity_log import ACTIVITY, find_last_change, without_failed
@@ -50,8 +48,6 @@ from drengine.estate.azure_resources import (
 from drengine.estate.hsm.undelete_request import UndeleteRequest
 from drengine.estate.resource_change import ResourceChange
 from drengine.estate.storage_survival import LifecycleRule, expiring_rules
-
-T = TypeVar("T")
 
 _LOCKS: Final = "Microsoft.Authorization/locks"
 _EXTENSIONS: Final = {
@@ -256,7 +252,7 @@ class ArmSubscription:
         }
         return Listing(allowed, listing.gaps)
 
-    async def _storage_accounts(
+    async def _storage_accounts[T](
         self, parse: Callable[[dict[str, Any]], T], *, everywhere: bool
     ) -> Listing[T]:
         what = "listing the storage accounts"

@@ -1,7 +1,5 @@
 """Find a Key Vault vault in any subscription, read who may use it, and repair it."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import defaultdict

@@ -1,20 +1,18 @@
 """Cache the access tokens of a session, and replace those that a service refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
 from azure.core.credentials import AccessToken, AccessTokenInfo, TokenRequestOptions
 
 from drengine.common.base64_text import decode_base64url
 from drengine.common.errors import AzureError
 
-FetchToken: TypeAlias = Callable[[tuple[str, ...], TokenRequestOptions], Awaitable[AccessTokenInfo]]
+type FetchToken = Callable[[tuple[str, ...], TokenRequestOptions], Awaitable[AccessTokenInfo]]
 
 RENEW_SECONDS: Final = 60
 """A 403 causes at most one new token per service in this time: hundreds of reads may get a 403."""
@@ -117,7 +115,7 @@ def claims_unverified(token: str) -> dict[str, Any]:
     parts = token.split(".")
     try:
         claims = json.loads(decode_base64url(parts[1]))
-    except (IndexError, ValueError, RecursionError):
+    except IndexError, ValueError, RecursionError:
         return {}
     return claims if isinstance(claims, dict) else {}
 

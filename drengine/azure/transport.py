@@ -5,8 +5,6 @@ belong to the session's cloud, and every response must show whether it comes fro
 lab and cloud can't be mixed up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

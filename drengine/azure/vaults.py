@@ -3,8 +3,6 @@
 The requests for keys are the same as for a Managed HSM, but with another host and permissions.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping, Sequence
 from functools import partial

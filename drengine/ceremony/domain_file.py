@@ -5,8 +5,6 @@ the same domain again, and never stores the rest of the file. A domain in base64
 has it, is decoded when it is read, so its digest is that of the original file.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

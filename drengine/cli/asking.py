@@ -8,13 +8,11 @@ A value is asked for again after a mistake, so that a typo neither ends a comman
 answers.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from threading import RLock
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -22,8 +20,6 @@ from drengine.cli import output, streams
 from drengine.common.errors import DrError
 from drengine.common.read_once import known_responses
 from drengine.common.system import discard_input
-
-T = TypeVar("T")
 
 _SCREEN: Final = RLock()
 _open_prompts: Final[list[str]] = []
@@ -129,7 +125,7 @@ def ask_choice(question: str, *choices: str, default: str | None = "") -> str:
         output.say_to_stderr(f"✗ Type one of: {', '.join(choices)}")
 
 
-def repeat_until_valid(attempt: Callable[[], T], mistake: type[DrError] = DrError) -> T:
+def repeat_until_valid[T](attempt: Callable[[], T], mistake: type[DrError] = DrError) -> T:
     """Call `attempt` until it doesn't raise `mistake`, and return its result.
 
     `attempt` must prompt the user each time. Only Ctrl+C ends the loop early.
@@ -147,7 +143,7 @@ def show_mistake(error: DrError) -> None:
     output.say_wrapped([f"✗ {error.message}", *hints], err=True)
 
 
-def ask(
+def ask[T](
     question: str,
     read: Callable[[str], T],
     default: str | None = None,
@@ -172,7 +168,7 @@ def ask(
     return repeat_until_valid(attempt, mistake)
 
 
-def read_or_ask(
+def read_or_ask[T](
     option_text: str,
     question: str,
     read: Callable[[str], T],

@@ -1,7 +1,5 @@
 """Print the script that completes commands in a shell."""
 
-from __future__ import annotations
-
 import click
 
 from drengine.cli import output

@@ -4,8 +4,6 @@ The file is in the state directory. `DRENGINE_CRASHES` can name another folder, 
 state directory may be deleted after a drill.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re
@@ -88,7 +86,7 @@ def crashes_in(folder: Path) -> Iterator[None]:
     os.environ[_FOLDER_VARIABLE] = str(folder)
     try:
         yield
-    except (DrError, BrokenPipeError):
+    except DrError, BrokenPipeError:
         raise
     except Exception as error:
         raise record_crash(error) from error

@@ -4,8 +4,6 @@ A screen that is too long counts its routine items. If it still doesn't fit, or 
 smaller, nothing more is left out. Its last rows then repeat what the reader must not miss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from enum import IntEnum, auto

@@ -1,7 +1,5 @@
 """Ask a custodian whether to use a key file that other users may read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from drengine.cli import output

@@ -1,7 +1,5 @@
 """Connect a command to the clock of a lab that was started with `--skip-waits`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -34,5 +32,5 @@ def _skips_waits(file: Path) -> bool:
 
     try:
         return file.exists() and LabHomeClock(file).skips_waits
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return False  # a command that needs the clock reports that it is damaged

@@ -5,8 +5,6 @@ without Unicode get plain lines instead of columns. A line break in a value beco
 a name from Azure can't imitate a line of drengine.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
@@ -147,7 +145,7 @@ def _wrap_cell(cell: str, width: int) -> list[str]:
 def _align(cells: Sequence[str], widths: Sequence[int]) -> list[str]:
     """Return the lines of one row, with each cell wrapped and padded to its column's width."""
     lines = []
-    for parts in zip_longest(*map(_wrap_cell, cells, widths), fillvalue=""):
+    for parts in zip_longest(*map(_wrap_cell, cells, widths, strict=True), fillvalue=""):
         sized_parts = zip(parts, widths, strict=True)
         padded = (part + " " * (width - _width(part)) for part, width in sized_parts)
         lines.append(_GAP.join(padded).rstrip())

@@ -4,8 +4,6 @@ Help and completion use the table below, so that they load no command. Every err
 with an exit code and a next step.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import re

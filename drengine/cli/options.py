@@ -1,7 +1,5 @@
 """Define options that several commands share, and convert their durations."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress

@@ -4,8 +4,6 @@ Text from outside cannot move the cursor, change colours or hide other text: its
 characters are written out. No state is shown by colour alone.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os
@@ -109,7 +107,7 @@ def has_unicode(stream: TextIO) -> bool:
     """Return whether a stream can encode the symbols of the screens."""
     try:
         _SAMPLE_SYMBOLS.encode(stream.encoding or "ascii")
-    except (UnicodeEncodeError, LookupError):
+    except UnicodeEncodeError, LookupError:
         return False
     return True
 

@@ -4,8 +4,6 @@ That file explains its notation. Enumerations, and the types of dataclasses that
 they are, come from the code.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, get_args, get_origin, get_type_hints
 
 from drengine.common.installation import template_folder

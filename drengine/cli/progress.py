@@ -3,8 +3,6 @@
 An error in the display never ends the run.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

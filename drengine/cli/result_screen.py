@@ -1,7 +1,5 @@
 """Lay out the result of an incident. The verdict comes last, because the end stays visible."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

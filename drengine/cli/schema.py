@@ -1,7 +1,5 @@
 """Print JSON Schemas: `drengine schema`."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -4,8 +4,6 @@
 on one line, so that it can't imitate a line of drengine.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Iterator, Sequence

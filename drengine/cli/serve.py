@@ -1,7 +1,5 @@
 """Serve the runs of this state directory as web pages: `drengine serve`."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import re

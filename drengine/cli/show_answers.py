@@ -1,7 +1,5 @@
 """Count Azure's responses on stderr, to show that a long series of reads makes progress."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

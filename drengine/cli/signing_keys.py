@@ -1,7 +1,5 @@
 """Create signing keys, and edit the trust folder that names their owners: `drengine key`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A reader may exit (`| head`), a terminal may be closed or paused with Ctrl-S, an
 log may be full. Commands that only print end in these cases, as other programs do.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Show at the terminal what other packages tell their `Reporter`."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path

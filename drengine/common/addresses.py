@@ -1,7 +1,5 @@
 """Parse names and addresses as people paste them from `az`, the portal or a key's id."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from ipaddress import IPv4Network, ip_address

@@ -1,7 +1,5 @@
 """Build, parse and compare the ids and names of Azure's resources and regions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import pairwise

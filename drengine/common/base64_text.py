@@ -4,8 +4,6 @@ The readers refuse foreign characters, but accept more than one text for the sam
 signature or a stored format needs the one canonical text, write the bytes again and compare.
 """
 
-from __future__ import annotations
-
 import base64
 
 

@@ -1,22 +1,19 @@
 """Write a value as canonical JSON, so that equal values have equal bytes and digests."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import Any, NoReturn, TypeAlias, TypeVar
+from typing import Any, NoReturn
 
 import msgspec
 
-Json: TypeAlias = (
-    "bool | int | str | list[Json] | tuple[Json, ...] | dict[str, Json] | Mapping[str, Json] | None"
+type Json = (
+    bool | int | str | list[Json] | tuple[Json, ...] | dict[str, Json] | Mapping[str, Json] | None
 )
-JsonObject: TypeAlias = Mapping[str, Any]
+JsonObject = Mapping[str, Any]
 """A JSON object whose values are checked where it is written: `canonical` refuses anything else."""
 
-_Record = TypeVar("_Record")
 
 MAX_DEPTH = 40
 SCALARS = frozenset({type(None), bool, int, str})
@@ -167,7 +164,7 @@ def _parse_quickly(data: bytes) -> dict[str, Any] | None:
     try:
         doc = decode(data)
         is_canonical = type(doc) is dict and encode(doc) == data and is_shallow(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return doc if is_canonical else None
 
@@ -217,6 +214,6 @@ class Fact:
         return asdict(self)  # type: ignore[call-overload, no-any-return]
 
 
-def as_record(document: JsonObject, kind: type[_Record]) -> _Record:
+def as_record[Record](document: JsonObject, kind: type[Record]) -> Record:
     """Return the dataclass, with those inside it, that `Fact.to_json` has written."""
     return msgspec.convert(plain(document), kind)

@@ -3,8 +3,6 @@
 The record is named `Caution` because Python has taken `Warning`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Flag, StrEnum, auto

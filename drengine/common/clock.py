@@ -9,8 +9,6 @@ no quiet period. Only while waiting for people does it adopt a clock that is ahe
 Time limits count from the start of the process, which asks the service before it stops.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import AsyncIterator, Iterator

@@ -4,8 +4,6 @@ They are in stored requests, notes, errors and transcripts. Their producers impo
 here. After a rewording, the readers must still know the stored words.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Explain drengine's exit codes and error codes. Azure's are in `estate/azure_error_codes`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

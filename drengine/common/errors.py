@@ -4,8 +4,6 @@ A message describes what was done, what was found and what is certain. The hint 
 step. Neither ever contains a secret.
 """
 
-from __future__ import annotations
-
 from typing import Final, Self
 
 SIGN_IN: Final = "az login"

@@ -4,8 +4,6 @@
 refused while it is set.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

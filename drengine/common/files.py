@@ -8,8 +8,6 @@ Rules:
 Custodians' key files are not read here: only short-lived processes open them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re
@@ -179,7 +177,7 @@ def readable_path(text: str) -> Path:
         raise InputFileError(
             f"you don't have permission to open a folder above {path}", hint=_PERMISSION_HINT
         ) from None
-    except (OSError, ValueError):  # a path with a NUL is a ValueError
+    except OSError, ValueError:  # a path with a NUL is a ValueError
         raise InputFileError(f"there is no {path}", hint=missing_path_hint(text)) from None
     if not os.access(path, (os.R_OK | os.X_OK) if is_folder else os.R_OK):
         raise InputFileError(f"you don't have permission to read {path}", hint=_PERMISSION_HINT)
@@ -196,6 +194,19 @@ def missing_path_hint(text: str) -> str:
     if not IS_WINDOWS and text.startswith("\\\\"):
         return "Mount the Windows share, and type the path of its mount point."
     return "Check the path, and that its drive or share is mounted."
+
+
+def is_present(path: Path) -> bool:
+    """Return whether something is at a path. Unlike `Path.exists`, an error doesn't count as no.
+
+    Raises:
+        OSError: it is unknown, for example because a folder can't be read.
+    """
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
 
 
 def require_file(path: Path, what: str) -> Path:

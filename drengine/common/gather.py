@@ -3,18 +3,12 @@
 No call is left running after an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, TypeVar, overload
+from typing import Any, Final, overload
 
 from drengine.common.errors import AzureError, DrError, UnknownOutcome
-
-T = TypeVar("T")
-S = TypeVar("S")
-U = TypeVar("U")
 
 AT_ONCE: Final = 32
 """How many items of a list are processed concurrently; a list may have thousands."""
@@ -33,18 +27,18 @@ WITHOUT_RESOURCES: Final = frozenset(
 
 
 @overload
-async def gather(
+async def gather[T, S](
     first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, S], /
 ) -> tuple[T, S]: ...
 @overload
-async def gather(
+async def gather[T, S, U](
     first: Coroutine[Any, Any, T],
     second: Coroutine[Any, Any, S],
     third: Coroutine[Any, Any, U],
     /,
 ) -> tuple[T, S, U]: ...
 @overload
-async def gather(*calls: Coroutine[Any, Any, T]) -> tuple[T, ...]: ...
+async def gather[T](*calls: Coroutine[Any, Any, T]) -> tuple[T, ...]: ...
 async def gather(*calls: Coroutine[Any, Any, Any]) -> tuple[Any, ...]:
     """Await all calls concurrently, and return their results in order.
 
@@ -60,7 +54,7 @@ async def gather(*calls: Coroutine[Any, Any, Any]) -> tuple[Any, ...]:
     return tuple(task.result() for task in tasks)
 
 
-async def each(
+async def each[S, T](
     call: Callable[[S], Awaitable[T]], items: Iterable[S], *, at_once: int = AT_ONCE
 ) -> list[T]:
     """Await `call` for each item, at most `at_once` at a time; return the results in order.
@@ -87,7 +81,7 @@ def _flatten_errors(failures: BaseExceptionGroup[BaseException]) -> Iterator[Bas
             yield failure
 
 
-async def send_each(call: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
+async def send_each[S, T](call: Callable[[S], Awaitable[T]], items: Iterable[S]) -> list[T]:
     """Send a request for each item, and await every response even if some requests fail.
 
     Raises:
@@ -108,7 +102,7 @@ async def send_each(call: Callable[[S], Awaitable[T]], items: Iterable[S]) -> li
 
 
 @dataclass(frozen=True, slots=True)
-class Listing(Generic[T]):
+class Listing[T]:
     """The resources of some subscriptions.
 
     A subscription that can't have such resources is in neither mapping.
@@ -137,7 +131,7 @@ class Listing(Generic[T]):
         return self.entries
 
 
-async def read_subscriptions(
+async def read_subscriptions[T](
     subscriptions: Iterable[str], read: Callable[[str], Awaitable[Sequence[T]]]
 ) -> Listing[T]:
     """Call `read` for each subscription concurrently, and return the entries and the failures.

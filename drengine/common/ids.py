@@ -1,7 +1,5 @@
 """Build and parse drengine's own ids: those of runs, steps and commands."""
 
-from __future__ import annotations
-
 import re
 from typing import NewType
 

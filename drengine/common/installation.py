@@ -4,8 +4,6 @@ The templates, the runbooks and the manual are found in a checkout and in an ins
 digest of the package's files lets evidence show which code created it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

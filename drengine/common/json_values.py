@@ -3,8 +3,6 @@
 An edited record must lead to a finding, not to an exception.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Mark reads that only ask whether something responds, or that only serve a display."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

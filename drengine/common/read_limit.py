@@ -7,8 +7,6 @@
 Every reader already records a failed read and goes on, so at the limit it returns what it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -3,8 +3,6 @@
 No run is started or driven meanwhile: guards and gates always read for themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

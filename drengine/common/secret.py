@@ -4,8 +4,6 @@ A `Secret` hides its text when it is printed or formatted, and refuses to be cop
 returns the text, at the place that sends it. Plans and journals contain only references.
 """
 
-from __future__ import annotations
-
 import hmac
 from dataclasses import dataclass
 from hashlib import sha256

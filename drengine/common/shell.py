@@ -6,8 +6,6 @@ In a lab, commands on screens, pages and reports get the prefix `lab exec`, with
 needed. That includes manual tasks, and `az` except for `login`, `logout`, `cloud` and `extension`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -5,8 +5,6 @@ copied from a wiki or a chat contain Unicode blanks that only look like spaces. 
 are computed from their bytes, never from the text that is returned here.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence
@@ -105,7 +103,7 @@ def json_as_yaml(text: str) -> str:
     """Return JSON without the escaped surrogate pairs that YAML refuses; other text as it is."""
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     return _SURROGATES.sub(
         lambda escape: json.loads(f'"{escape[1]}"') if escape[1] else escape[0], text

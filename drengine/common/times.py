@@ -4,8 +4,6 @@ Times are always written in one form, but the other forms that people and servic
 as well.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Final

@@ -3,8 +3,6 @@
 A producer records traits and commands beside its message. `read_traits.py` reads them.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -4,8 +4,6 @@ A bug in a display must not stop a recovery, and must not hide a result unnotice
 foreign input converts its errors to `DrError` instead, because they are expected.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Final

@@ -5,23 +5,21 @@ response has it. So two recordings can be compared although their estates, and t
 requests, differ.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from drengine.azure.anonymize_response import NUMBER
 from drengine.azure.endpoints import CLOUDS, Endpoints
 
-RecordedResponse: TypeAlias = Mapping[str, Any]
-Recording: TypeAlias = Sequence[RecordedResponse]
+type RecordedResponse = Mapping[str, Any]
+type Recording = Sequence[RecordedResponse]
 """The responses to one command, in order."""
-_Mismatch: TypeAlias = tuple[str, str, str, str]
+type _Mismatch = tuple[str, str, str, str]
 """The fields `kind`, `where`, `recorded` and `lab` of a `Difference`."""
 
 _PSEUDONYM: Final = re.compile(

@@ -4,8 +4,6 @@ Each custodian's share is opened in a process of its own, and encrypted for the 
 key. A drill has no kit, so the shares are handed over directly.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import closing

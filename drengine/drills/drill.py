@@ -4,8 +4,6 @@ HTTPS, keys, quorum and journal are real, but time and people are simulated. The
 a separate process, as a client of the lab.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

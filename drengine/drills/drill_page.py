@@ -1,7 +1,5 @@
 """Show a drill as a page, and let people decide in place of the simulated approvers."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

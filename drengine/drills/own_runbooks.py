@@ -1,7 +1,5 @@
 """Prepare a company's runbooks for a drill. Their commands aren't simulated."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

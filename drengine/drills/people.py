@@ -4,8 +4,6 @@ They use the same inbox as real people, and every record marks them as simulated
 created for one drill; the trust folder next to the evidence keeps the public keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -167,7 +165,7 @@ class PlayedPeople:
                 decide(self.home, self.store, StepQuestion(view, run, step), answer, signer)
                 if decision.kind == "reject":
                     return  # one rejection is enough
-            except (GuardError, InputError):
+            except GuardError, InputError:
                 if self._is_still_open(view, run, step):
                     raise
                 return  # the run continued after `view` was read; its request is answered next

@@ -4,8 +4,6 @@ The children have sessions of their own, so Ctrl-C doesn't reach them. `raise_on
 a termination signal into an exception, which lets the drill stop them before it exits.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import signal

@@ -1,7 +1,5 @@
 """Add to a drill's plan what `recover` records about a deleted HSM, which `plan` doesn't read."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from pathlib import Path

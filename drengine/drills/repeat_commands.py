@@ -1,7 +1,5 @@
 """Repeat `init`, `check` or `recover --what-if` in a new lab, and record the lab's responses."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from collections.abc import Collection, Iterator, Mapping

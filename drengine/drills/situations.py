@@ -1,7 +1,5 @@
 """Define the starting situation of each runbook's drill: the disaster, and the plan's inputs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

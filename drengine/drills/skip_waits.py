@@ -5,8 +5,6 @@ real, so it isn't moved while one of them is needed. It never runs by itself, so
 between commands, or after a command was killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator

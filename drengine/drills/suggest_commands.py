@@ -1,7 +1,5 @@
 """Suggest the commands that lead from a new lab to a recovered HSM."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

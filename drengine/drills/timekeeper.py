@@ -5,8 +5,6 @@ time, and the engine's processor time is added. Waiting for a processor, the lab
 start of a program take no time, so a busy machine doesn't lengthen a recovery.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -4,8 +4,6 @@ This module is used in the process that drives the run. Whenever the run can onl
 control to `drengine.drills.timekeeper` or `drengine.drills.skip_waits`, which move the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator

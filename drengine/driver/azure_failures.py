@@ -3,8 +3,6 @@
 `estate/azure_error_codes` lists the codes, and `engine/core/retry` reads the recorded fields.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.common.errors import AzureError, DrError, NotAuthorized

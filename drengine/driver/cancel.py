@@ -1,7 +1,5 @@
 """Cancel a run that no process is driving, and record the signals left in its inbox."""
 
-from __future__ import annotations
-
 from drengine.common.canonical_json import JsonObject
 from drengine.common.clock import Clock
 from drengine.common.errors import JournalError

@@ -9,8 +9,6 @@ continued after all, the holder tag on the target HSM (see `driver/holder_tag`) 
 two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 

@@ -5,8 +5,6 @@ the approval of the adoption. `core/gates.undecided_gates` then holds each switc
 request until that gate has passed again.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.hsm.candidate import (

@@ -4,8 +4,6 @@
 facts that people approved. Those are read again before each request that needs the gate directly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -11,8 +11,6 @@ Before a request, each of its nearest gates asks again:
 `renew_early` applies the second rule sooner, so that people can answer while the run works.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain

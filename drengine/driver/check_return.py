@@ -5,8 +5,6 @@ and before each switch or irreversible request. `core/gates.undecided_gates` the
 requests until the declaring gates have passed again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Create a run by writing its first record, and reserve its targets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Follow a request that an earlier run has left in flight, before a step sends the same again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Define the services and settings that a run shares with its children."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Collect a gate's number, the loss, the deadline and the backup's age, so that they are signed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain

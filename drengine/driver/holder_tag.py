@@ -8,8 +8,6 @@ stop for the kit, and anyone who can write there can remove the newest heads. So
 proves that a request wasn't sent. It has no restore blob either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Final

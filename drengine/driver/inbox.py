@@ -8,8 +8,6 @@ again, and its id shows that it was recorded. Signals that change nothing are re
 that nothing a person sent is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, Final

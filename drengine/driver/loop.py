@@ -3,8 +3,6 @@
 Independent steps run concurrently. A child run has the same loop and its own chain of records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress

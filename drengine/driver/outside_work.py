@@ -4,8 +4,6 @@ Both the reads of a waiting run and a step's own check report here. Only one dec
 a gate asks again before the run repairs what it has seen intact.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

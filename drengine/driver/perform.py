@@ -4,8 +4,6 @@ Each command ends with a record in the journal. A read that fails makes the step
 the journal itself ends the process.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

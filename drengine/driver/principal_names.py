@@ -4,8 +4,6 @@ The names go into the request's context, so that every display has them, also on
 the kit. They aren't facts: a name that changes voids no approval.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
@@ -83,7 +81,7 @@ def _list_recorded(active_run: RunContext) -> list[KnownPrincipal]:
     try:
         inventory = json.loads(active_run.env.store.get_object(reference["sha256"]))
         return [*list_consumer_identities(inventory), *_list_managed_identities(inventory)]
-    except (DrError, LookupError, TypeError, ValueError, AttributeError):
+    except DrError, LookupError, TypeError, ValueError, AttributeError:
         return []  # a missing name must not stop a gate; the steps that need the file report it
 
 

@@ -3,8 +3,6 @@
 An approval of the old request would be void at once, because the repair has changed its facts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

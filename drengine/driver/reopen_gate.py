@@ -5,8 +5,6 @@ don't report its own work. What can no longer be read becomes a warning: a gate 
 would keep a half-done recovery from ever ending.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace

@@ -7,8 +7,6 @@ A recovery's first gate shows which checks would block the first step. It stays 
 can still repair that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

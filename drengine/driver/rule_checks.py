@@ -1,7 +1,5 @@
 """Read facts and check rules against them, for a run or for a plan that has not started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -9,8 +9,6 @@ before the request is sent, and again after a lost response.
 The probe comes before the guards, because "the name is free" is false after our own create.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import dataclass, replace

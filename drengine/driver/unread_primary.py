@@ -5,8 +5,6 @@ asks again records each doubt's id in its request. Only the approvals of such a 
 see `core/gates.find_acceptance_ms`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import Final

@@ -4,8 +4,6 @@ The reads run beside the loop, and end with the wait. One that fails leaves the 
 age. The journal gets only what has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

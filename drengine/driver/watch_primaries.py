@@ -4,8 +4,6 @@ A response is noted, which keeps the run from forcing that group and asks nobody
 then falls silent, that is another outage, and the failover's gates ask again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -11,8 +11,6 @@ signed its requests or its journal copy.
 `kit/run_versions` verifies each version of the kit before it is stored, and before it is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 

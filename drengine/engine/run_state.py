@@ -4,8 +4,6 @@ A record's hash covers all earlier lines, so it identifies the state after that 
 share the remembered states, and must not change the mappings in them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import chain

@@ -4,8 +4,6 @@ No other module names a version, except a service's row in `consumers/kinds.py`.
 `azure/api_versions.py` falls back to older tested versions.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -5,8 +5,6 @@ the Microsoft.Sql specification lists for keys, protectors and failovers. The re
 instance's databases has other names for the same faults, which begin with `Sec`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum, auto

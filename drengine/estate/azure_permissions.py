@@ -1,7 +1,5 @@
 """Decide whether role assignments allow an Azure action, and define the locks that refuse it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,12 +4,10 @@ Only fields that a decision or the evidence needs are here. Thumbprints are comp
 case, resource ids and host names in lower case.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from drengine.common.azure_ids import is_among, region_key
 from drengine.common.canonical_json import Fact
@@ -121,10 +119,9 @@ class HsmDeletion(Fact):
         return self.hsm_id.rsplit("/", 1)[-1]
 
 
-_Hsm = TypeVar("_Hsm", HsmResource, DeletedHsm, HsmDeletion)
-
-
-def find_named(hsms: Iterable[_Hsm], name: object) -> _Hsm | None:
+def find_named[Hsm: (HsmResource, DeletedHsm, HsmDeletion)](
+    hsms: Iterable[Hsm], name: object
+) -> Hsm | None:
     """Return the HSM with a name, ignoring case; None if there is none."""
     return next((hsm for hsm in hsms if hsm.name.lower() == str(name).lower()), None)
 

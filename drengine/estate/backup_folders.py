@@ -3,8 +3,6 @@
 The start of a name is not enough: `mhsm-prod-dr-…` is not a backup of the HSM `prod`.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Declare the backup that a plan restores, and its HSM's past: `backup.resolve`, `hsm.lineage`."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from drengine.estate.inventory import LineageEntry

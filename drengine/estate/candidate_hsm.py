@@ -3,8 +3,6 @@
 Whoever administers a candidate gets every key, so it is used only after a person has chosen it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Describe a finding of the daily check, with its remedy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """Choose the backup that a plan restores, for `recover` and for every other plan. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -9,11 +9,9 @@ is the name of a member or a resource id, in lower case, and then the names of i
 inventory taken between two losses records the estate without what the first loss took away.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final, Literal, TypeVar, cast
+from typing import Any, Final, Literal, cast
 
 from drengine.common.azure_ids import is_same_uri, part_of_id
 from drengine.common.canonical_json import encode
@@ -44,7 +42,6 @@ UNSEARCHED_USERS: Final = "unsearched_users"
 UNREAD: Final = "inventory"
 """The rule of the findings about what could not be read for an inventory, other than its gaps."""
 
-_Resource = TypeVar("_Resource", bound=ResourceEntry)
 _SEPARATOR: Final = "#"
 _KEPT_PREFIX: Final = "the inventory keeps values that were last read"
 _HSM_MEMBERS: Final = ("locks", "diagnostic_settings", "azure_roles", "hsm_settings")
@@ -261,7 +258,9 @@ def _hsm_name(inventory: Inventory) -> str:
     return str((inventory.get("hsm") or {}).get("name")).lower()
 
 
-def _index_by_id(entries: Sequence[_Resource] | None) -> dict[str, _Resource]:
+def _index_by_id[Resource: ResourceEntry](
+    entries: Sequence[Resource] | None,
+) -> dict[str, Resource]:
     return {path_of(entry["id"]): entry for entry in entries or ()}
 
 
@@ -294,9 +293,9 @@ class _Merge:
         if "hsm" in self._unread:
             self._record_kept("hsm")
 
-    def resources(
-        self, entries: Sequence[_Resource], previous: Sequence[_Resource] | None
-    ) -> list[_Resource]:
+    def resources[Resource: ResourceEntry](
+        self, entries: Sequence[Resource], previous: Sequence[Resource] | None
+    ) -> list[Resource]:
         """Return the resources, with the previous entry for each one that could not be read.
 
         A previous entry that only records a failed read is not used.

@@ -1,7 +1,5 @@
 """Declare what a plan reads from files: security domain, custodians, inventory, Terraform state."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from drengine.estate.inventory import NamedServerEntry, SecurityDomainEntry

@@ -11,8 +11,6 @@ The constants are wordings that the kit's records and inventories still have as 
 a fact, because earlier releases refuse new members there. Never reword them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

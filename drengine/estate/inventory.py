@@ -10,12 +10,8 @@ A `Sequence` is a tuple in an inventory that was just taken, and a list in one t
 Times are UTC text, unless a member says otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Literal, NotRequired, TypedDict, TypeVar
-
-_Entry = TypeVar("_Entry")
+from typing import Any, Literal, NotRequired, TypedDict
 
 
 class Inventory(TypedDict, total=False):
@@ -714,7 +710,7 @@ class ConsumerEntry(ResourceEntry):
     source: NotRequired[str]
 
 
-def objects_in(listed: list[_Entry] | None) -> list[_Entry]:
+def objects_in[Entry](listed: list[Entry] | None) -> list[Entry]:
     """Return the objects in a list of an inventory; an edited file may have anything there."""
     if not isinstance(listed, list):
         return []

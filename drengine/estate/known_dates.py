@@ -1,7 +1,5 @@
 """List the kinds of dates that the daily check knows, and warn before each one. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 

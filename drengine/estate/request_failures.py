@@ -4,8 +4,6 @@ The status and the error codes decide, including the inner ones. Azure's text is
 one code has several causes.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Who changed a resource, as the activity log says. It has no changes of keys or local roles."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

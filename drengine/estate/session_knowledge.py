@@ -3,8 +3,6 @@
 It comes from the inputs, the inventory and the kit, so that no list is needed to find an HSM.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields

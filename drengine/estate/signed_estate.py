@@ -1,11 +1,9 @@
 """Describe what the owners of a kit have signed about an estate, as a plan freezes it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.common.azure_ids import region_key
 from drengine.estate.consumers.named_servers import server_principal, title_of
@@ -19,7 +17,6 @@ from drengine.runbook.types.plan_summary import PlannedKit, PlanSummary
 KIT: Final = "kit"
 """The member of a plan's summary that has its `SignedEstate`."""
 
-_T = TypeVar("_T")
 _REGION: Final = "region"
 _FIREWALL_LISTS: Final = {"ipRules": "value", "virtualNetworkRules": "id", "serviceTags": "tag"}
 _HSM_TYPE: Final = "/providers/microsoft.keyvault/managedhsms/"
@@ -177,7 +174,7 @@ def role_assignments_in(inventory: Inventory) -> list[RecordedRole]:
     ]
 
 
-def _as_list(value: Sequence[_T] | None) -> Sequence[_T]:
+def _as_list[T](value: Sequence[T] | None) -> Sequence[T]:
     return value if isinstance(value, (list, tuple)) else ()
 
 

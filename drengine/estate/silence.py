@@ -6,8 +6,6 @@ Throttling is a refusal, whatever its status.
 `access/store_silence` applies this to the reading of an HSM or a vault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final

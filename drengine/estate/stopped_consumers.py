@@ -1,7 +1,5 @@
 """Say what "stopped" means for a consumer, and how a stopped managed instance is started."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.common.azure_ids import part_of_id

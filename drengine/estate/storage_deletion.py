@@ -3,8 +3,6 @@
 Sources: "Lock your Azure resources", "Data protection overview" and "Blob versioning".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -5,8 +5,6 @@ storage disaster recovery planning and failover", and "Optimize costs by automat
 data lifecycle".
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -4,8 +4,6 @@ They are in one file of the state directory, because they outlive the run that r
 action is never removed: closing it is a change that stays in its history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,7 +11,7 @@ from typing import Any, Final
 
 from drengine.common.canonical_json import canonical, parse_strict
 from drengine.common.errors import InputError, InputFileError, JournalDamaged
-from drengine.common.files import write_whole
+from drengine.common.files import is_present, write_whole
 from drengine.common.ids import RunId
 from drengine.common.text import decode_text
 from drengine.common.times import instant_ms
@@ -79,7 +77,7 @@ def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
         JournalDamaged: the file cannot be read, or is malformed.
     """
     file = home / FILE
-    if not file.exists():
+    if not is_present(file):
         return {"actions": [], "reviews": []}
     try:
         document = parse_strict(decode_text(file.read_bytes()))

@@ -1,7 +1,5 @@
 """Say what others did in place of a run, for its screen, its result and its reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

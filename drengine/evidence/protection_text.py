@@ -1,7 +1,5 @@
 """Say whether an estate is protected again, in the same words on screens and in reports."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import TYPE_CHECKING
 

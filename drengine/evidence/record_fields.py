@@ -14,8 +14,6 @@ What is computed from the journals needs no row: add a property to `AuditRecord`
 `recover/incident/record`, and show it in the template.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

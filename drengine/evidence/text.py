@@ -1,7 +1,5 @@
 """Write times, digests and sizes as text for people."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from math import ceil

@@ -1,7 +1,5 @@
 """Read what `fleet status` and the page of all runs show: workers, campaigns and runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Define the format of a campaign's file, and validate a document against it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, Literal

@@ -1,7 +1,5 @@
 """Find what a campaign has tested, when and by whom, and what it has missed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

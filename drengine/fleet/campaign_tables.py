@@ -1,7 +1,5 @@
 """Store campaigns and their drills in the database, so that each drill starts only once."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Start and stop campaigns, and read their reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

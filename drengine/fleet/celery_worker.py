@@ -4,8 +4,6 @@ The broker carries only the ids of runs and drills. A lost, repeated or delayed 
 time, because the journals say which runs are due. So a run continues while any worker is running.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import warnings

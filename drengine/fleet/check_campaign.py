@@ -1,7 +1,5 @@
 """Check a campaign before it starts, for anything that would keep its drills from beginning."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

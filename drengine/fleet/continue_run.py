@@ -4,8 +4,6 @@ Reads of Azure draw on a budget in the database, so that all workers together st
 rate limits.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping

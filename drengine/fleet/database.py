@@ -4,8 +4,6 @@ A journal records what happened in a run. These tables only record which workers
 they may continue, and when each run was last offered to them. Losing them loses no evidence.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

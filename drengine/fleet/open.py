@@ -1,7 +1,5 @@
 """Open the fleet's tables in the database of the journals, and check or drain its workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Hold and release the runs and campaigns of a fleet at a person's request."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.common.errors import GuardError, InputError

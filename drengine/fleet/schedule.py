@@ -4,8 +4,6 @@ A campaign runs the same drill for many HSMs, in waves. Each drill has a unique 
 started only once, even with several schedulers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Limit how many runs a worker drives, and drive those that the broker doesn't deliver."""
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os
@@ -84,7 +82,7 @@ class Slots:
         """Take a slot for this process without waiting; return False if another process has it."""
         try:
             fcntl.lockf(self._locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, slot)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return True
 

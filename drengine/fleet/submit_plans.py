@@ -1,7 +1,5 @@
 """Create the runs of plans without driving them, and leave them to the workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path

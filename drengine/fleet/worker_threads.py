@@ -3,8 +3,6 @@
 Each job has a thread of its own, so that a broker or receiver that hangs delays nothing else.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -5,8 +5,6 @@ refuses them. A command that may run during an incident only warns, and reads th
 specification defines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.common.errors import DrError

@@ -1,7 +1,5 @@
 """Open a session with Azure. Every request to a service goes through one that is opened here."""
 
-from __future__ import annotations
-
 from drengine.azure import auth
 from drengine.host.home import Home
 from drengine.host.record_answers import current_listener

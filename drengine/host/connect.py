@@ -4,8 +4,6 @@ The account and the input files must be those of the plan. This is checked befor
 request is sent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress

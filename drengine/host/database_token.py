@@ -1,7 +1,5 @@
 """Get a Microsoft Entra token, which Azure Database for PostgreSQL accepts as a password."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor

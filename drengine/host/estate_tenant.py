@@ -4,8 +4,6 @@ The Azure CLI can be signed in to several tenants, and its default subscription 
 the wrong tenant, an HSM that exists can't be told from one that was purged.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ drill never mixes with real runs. `DRENGINE_HOME` names another folder in either
 `DRENGINE_DATABASE` moves the journals into PostgreSQL. Only this module reads these variables.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -18,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from drengine.common.clock import LabClock, SystemClock
 from drengine.common.errors import InputError
+from drengine.common.files import is_present
 from drengine.common.installation import install_command
 from drengine.host.identity import user_name
 
@@ -143,7 +142,7 @@ class Home:
 
         With a database, this is true if the folder has a lab at all; the database isn't read.
         """
-        return (lab / _LAB_IDENTITY).exists() if self.database else self.in_lab(lab).has_runs()
+        return is_present(lab / _LAB_IDENTITY) if self.database else self.in_lab(lab).has_runs()
 
     def remove_lab_runs(self) -> None:
         """Remove the runs of a deleted lab from the database, if there is a database."""

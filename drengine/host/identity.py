@@ -1,7 +1,5 @@
 """Identify this machine and its user for records and evidence."""
 
-from __future__ import annotations
-
 import getpass
 import hashlib
 import os
@@ -20,7 +18,7 @@ def user_name() -> str:
     """Return the name of the user's account on this machine."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return os.environ.get("USER", "") or user_id()
 
 

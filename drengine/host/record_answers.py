@@ -5,8 +5,6 @@ they are saved only on request, in a file of their own. An error with the folder
 and never ends the command.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Report progress to the caller. Only the command line prints."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Final
 

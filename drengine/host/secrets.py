@@ -4,8 +4,6 @@ Only the reference is ever written to a file, never the secret. If the secret is
 run waits for it and does not fail.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

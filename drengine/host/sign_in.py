@@ -1,7 +1,5 @@
 """How to sign in to Azure. `connect` does the sign-in; this module loads no Azure library."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final

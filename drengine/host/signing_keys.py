@@ -1,13 +1,11 @@
 """Create signing keys, and maintain the trust folder that says whose they are."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from drengine.common.errors import GuardError, InputError, InputFileError
-from drengine.common.files import read_file
+from drengine.common.files import is_present, read_file
 from drengine.common.ids import RunId
 from drengine.common.secret import Secret
 from drengine.common.shell import command
@@ -166,7 +164,7 @@ def existing_key(folder: Path, name: str) -> PublicKey | None:
 
     Roles and accounts belong to the person, so any of their keys serves to change them.
     """
-    if not (folder / TRUST_FILE).exists():
+    if not is_present(folder / TRUST_FILE):
         return None
     for person in read_trust(folder).register.people:
         if person.name == name:

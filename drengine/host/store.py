@@ -1,11 +1,10 @@
 """Find a run in the journal store, and record which store a new run is in."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 
 from drengine.common.errors import InputError
+from drengine.common.files import is_present
 from drengine.common.ids import RunId
 from drengine.engine.journal.chain import RunRow
 from drengine.engine.journal.sqlite import SqliteStore
@@ -37,7 +36,7 @@ def claim_run_for_store(home: Home, store: JournalStore, run: RunId) -> None:
     """
     marker = store.home / _IN_DATABASE / run
     if not home.database:
-        if marker.exists():
+        if is_present(marker):
             raise InputError(
                 f"the run of this plan, {run}, is in {marker.read_text()}; nothing was sent",
                 hint=f"Set {DATABASE} as it was then. Without that database: make a new plan.",

@@ -4,8 +4,6 @@ Neither source is trusted. Trust starts at an anchor: the versions that this mac
 before, or else words that a person types, or else the `fingerprint` in `drengine.yaml`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from itertools import pairwise
@@ -77,7 +75,7 @@ def verify_kit(kit: Kit, options: KitOptions, *, is_unattended: bool) -> None:
         _require_version(kit, options.words, "that the words name")
         if kit.file:
             _require_version(kit, kit.file.config.fingerprint, f"that {kit.file.path} names")
-    except (KitRefused, KitUnavailable):
+    except KitRefused, KitUnavailable:
         if kit.anchor is not Anchor.SEEN:  # the words and the file contradict each other
             kit.chain, kit.anchor = remembered, Anchor.SEEN
         raise

@@ -1,7 +1,5 @@
 """Exchange the signed closures of manual tasks between the kit and this machine's copy."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from drengine.common.errors import KitUnavailable

@@ -1,14 +1,12 @@
 """Load and save `drengine.yaml`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from drengine.common.addresses import hsm_name
 from drengine.common.canonical_json import Json
 from drengine.common.errors import DrError, InputError, InputFileError
-from drengine.common.files import read_file, replace_file
+from drengine.common.files import is_present, read_file, replace_file
 from drengine.host.ambiguous_yaml import refuse_ambiguities, warn_of_ambiguities
 from drengine.host.notifications.addresses import address_problem, expand_short_form
 from drengine.host.reporter import Reporter
@@ -88,7 +86,7 @@ def _expand_notify(tree: YamlTree, folder: Path) -> tuple[YamlTree, list[InputEr
 
 def require_unambiguous(path: Path | None) -> None:
     """Refuse a file with an ambiguous value, before anything is signed or the file is rewritten."""
-    if path is not None and path.exists():
+    if path is not None and is_present(path):
         refuse_ambiguities(load_config(path).ambiguities)
 
 
@@ -108,7 +106,7 @@ def save_config(path: Path, config: Config) -> bool:
     Raises:
         InputError: the existing file is invalid, or the file can't be written.
     """
-    existing = load_config(path) if path.exists() else None
+    existing = load_config(path) if is_present(path) else None
     if existing and existing.config == config:
         return False
     text = config_text(config, existing.tree if existing else None)

@@ -3,12 +3,11 @@
 Nothing is contacted. On a machine without a kit, no further module is loaded.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 
 from drengine.common.errors import UsageError
+from drengine.common.files import is_present
 from drengine.common.shell import command
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT, Reporter
@@ -116,7 +115,7 @@ def require_kit(home: Home, options: KitOptions, reporter: Reporter = SILENT) ->
 
 
 def _has_used_kit(home: Home) -> bool:
-    return any((home.folder / name).is_dir() for name in ("kits", "me"))
+    return any(is_present(home.folder / name) for name in ("kits", "me"))
 
 
 def _joined_kits(home: Home) -> list[_JoinedKit]:

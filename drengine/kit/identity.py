@@ -4,8 +4,6 @@ The folder is in the state directory. The job's key is the job's only stored sec
 passphrase, because that would have to be stored beside it, and it signs only the job's own records.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -16,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from drengine.common.canonical_json import canonical, parse_strict
 from drengine.common.errors import InputError, InputFileError
-from drengine.common.files import read_text, replace_file, write_new
+from drengine.common.files import is_present, read_text, replace_file, write_new
 from drengine.common.secret import Secret
 from drengine.common.system import FOLDER_MODE
 from drengine.engine.trust.approvers import TrustedPublicKey
@@ -75,11 +73,11 @@ def read_identity(home: Home) -> Identity | None:
         InputFileError: the file is unreadable or damaged.
     """
     path = own_folder(home) / "identity.json"
-    if not path.exists():
+    if not is_present(path):
         return None
     try:
         return Identity(**parse_strict(read_text(path, "your identity")))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         hint = "Remove it, and run 'drengine join' again; your key is kept."
         raise InputFileError(f"{path} is damaged", hint=hint) from None
 
@@ -221,7 +219,7 @@ def job_signer(home: Home, people: People, reference: str = "") -> Signer:
     text = SecretResolver().read_untrimmed(reference).reveal()
     try:
         key = serialization.load_pem_private_key(text.encode(), None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, PrivateKey) or public_pem(key) != current_key.public:
         raise InputError(

@@ -1,7 +1,5 @@
 """Keep inventories in the kit, so that they outlive the machine that took them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Ask to join a kit. A custodian repeats this yearly, to prove their key and domain file."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

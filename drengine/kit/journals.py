@@ -5,8 +5,6 @@ documents and objects, which names the digest of the part before it. An operator
 names the newest part, and with it the whole copy.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace

@@ -4,8 +4,6 @@ Reading and writing records never fails because the kit is down. This machine's 
 and `Kit.problem` says why. `remembered_kits` and `offline_view` read only that copy.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -13,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from itertools import groupby, islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.common.canonical_json import JsonObject, sha256_hex
 from drengine.common.errors import JournalError, KitRefused, KitUnavailable, LimitExceeded
@@ -53,8 +51,6 @@ from drengine.kit.local_copy import (
 )
 from drengine.kit.lock import LockFile
 from drengine.kit.storage import REHYDRATE, Storage, describe_archived, is_same_content
-
-T = TypeVar("T")
 
 MAX_OBJECT_BYTES: Final = 256 * 1024 * 1024
 _OBJECTS: Final = "objects"
@@ -220,7 +216,7 @@ class Kit:
                 self.local.keep(name, data)
                 yield record
 
-    def parse_records(
+    def parse_records[T](
         self, folder: str, read: Callable[[KitRecord], T], *, with_revoked: bool = False
     ) -> Iterator[T]:
         """Yield what `read` returns for each operator's record in a folder, the newest first.

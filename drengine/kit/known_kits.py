@@ -8,8 +8,6 @@ it was `joined` on this machine, and the `hsms` for which the machine has accept
 empty after a move to another kit. Of copies without this file, the newest for an HSM counts.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -273,7 +271,7 @@ def _read_record(copy: Kit) -> KnownKit | None:
         stored = parse_strict(_record_path(copy).read_text(encoding="utf-8"))
         hsms = frozenset(map(str, stored["hsms"]))
         return KnownKit(copy, primary_address(str(stored["address"])), bool(stored["joined"]), hsms)
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
 
 

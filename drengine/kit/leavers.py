@@ -1,7 +1,5 @@
 """List what people who were removed from a kit still hold, and how to take each thing away."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise

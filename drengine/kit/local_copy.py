@@ -4,8 +4,6 @@ The copy has the kit's own layout. With it, a machine can refuse an older kit, a
 the kit is down.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read the versions in this machine's copy of a kit, without opening the kit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -4,15 +4,13 @@ Each version is one line, so a new version only appends, and a damaged line or a
 affects no other version. Nothing in the file is trusted: `verify_chain` decides what counts.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from drengine.common.errors import InputFileError
-from drengine.common.files import read_file, replace_file
+from drengine.common.files import is_present, read_file, replace_file
 from drengine.common.text import utf8_bytes
 from drengine.common.times import utc_seconds
 from drengine.kit.format.chain import Chain
@@ -67,8 +65,8 @@ def read_lock(path: Path) -> LockFile:
     """
     lock = LockFile(path)
     try:
-        data = read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES) if path.exists() else b""
-    except (InputFileError, OSError):
+        data = read_file(path, _DESCRIPTION, max_bytes=_MAX_BYTES) if is_present(path) else b""
+    except InputFileError, OSError:
         lock.problem = "can't be read"
         return lock
     for number, line in enumerate(map(bytes.strip, utf8_bytes(data).splitlines()), start=1):

@@ -1,7 +1,5 @@
 """List a kit's people and their requests to join, and apply an owner's changes to them."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator

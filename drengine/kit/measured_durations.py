@@ -5,8 +5,6 @@ no action can have. Earlier releases refuse a record with another member, but ig
 they don't know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -6,8 +6,6 @@ one, so its reader checks it exactly like a file from an offline transfer.
 The kit's versions travel with these files, so that both sides learn of a removed key or role.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from enum import StrEnum

@@ -4,8 +4,6 @@
 that only show something: it has a time limit, and returns the error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import wait
 from contextlib import ExitStack, closing, contextmanager, suppress

@@ -4,8 +4,6 @@ A request that arrives by offline transfer includes the kit's versions. They are
 typed words, like the versions in the kit itself, and this machine then remembers them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass

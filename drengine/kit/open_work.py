@@ -4,8 +4,6 @@ Open work is an incident that hasn't ended, or a recovery whose HSM isn't protec
 acceptance closes a finding, or removes a resource that is gone from the next inventory.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

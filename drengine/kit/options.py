@@ -1,12 +1,12 @@
 """The options that name a command's kit. This module is light, so every command can import it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from drengine.common.files import is_present
 
 if TYPE_CHECKING:
     from drengine.kit.format.version import Version
@@ -68,7 +68,7 @@ class KitOptions:
             return None
         if self.config is not None:
             return self.config.expanduser()
-        return Path(CONFIG_FILE) if self.uses_folder and Path(CONFIG_FILE).exists() else None
+        return Path(CONFIG_FILE) if self.uses_folder and is_present(Path(CONFIG_FILE)) else None
 
     def for_joined(self) -> KitOptions:
         """Return options for the kits that this machine has joined, whatever else is named."""

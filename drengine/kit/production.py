@@ -10,8 +10,6 @@ it counts only if an owner of version 1 has signed it. With `is_return`, the run
 production again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace

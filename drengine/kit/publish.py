@@ -1,7 +1,5 @@
 """Add a version to a kit, or propose one that a second owner must sign."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Reach the kit itself, with a time limit: a hanging share or account must not block a recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -10,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import Lock, Thread
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from drengine.azure.blocking_calls import DaemonThreads, run_in_loop
 from drengine.common.errors import SIGN_IN, AzureError, GuardError, KitUnavailable, NotAuthorized
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
     from drengine.azure.auth import AzureSession
     from drengine.azure.kit_container import KitContainer
 
-T = TypeVar("T")
 
 _SECONDS: Final = 20.0
 _BYTES_A_SECOND: Final = 1 << 20
@@ -70,10 +67,10 @@ def is_reading_replica(storage: Storage) -> bool:
 class _Wait(Protocol):
     """Waits for a request of `size` bytes, and raises `KitUnavailable` if it takes too long."""
 
-    def __call__(self, future: Future[T], size: int) -> T: ...
+    def __call__[T](self, future: Future[T], size: int) -> T: ...
 
 
-def _wait_for_size(address: str, future: Future[T], size: int) -> T:
+def _wait_for_size[T](address: str, future: Future[T], size: int) -> T:
     """Return a request's result, allowing 20 seconds plus one for each MiB of `size`.
 
     Raises:
@@ -83,7 +80,7 @@ def _wait_for_size(address: str, future: Future[T], size: int) -> T:
     return _wait(future, address, seconds, f"didn't respond within {seconds:.0f} seconds")
 
 
-def _wait(future: Future[T], address: str, seconds: float, complaint: str) -> T:
+def _wait[T](future: Future[T], address: str, seconds: float, complaint: str) -> T:
     """Return a request's result; after `seconds`, cancel it and raise `KitUnavailable`."""
     try:
         return future.result(seconds)
@@ -108,7 +105,7 @@ class _DisplayLimit:
         self._lock = Lock()
         self._has_responded = False
 
-    def wait(self, future: Future[T], size: int) -> T:  # noqa: ARG002 - as `_Wait`
+    def wait[T](self, future: Future[T], size: int) -> T:  # noqa: ARG002 - as `_Wait`
         """Return a request's result; raise `KitUnavailable` if the command's time is used up.
 
         Until the kit has responded once, the shorter limit for connecting applies instead.
@@ -270,7 +267,7 @@ class _Share:
     def close(self) -> None:
         self._folder.close()
 
-    def _call(self, work: Callable[[], T], size: int) -> T:
+    def _call[T](self, work: Callable[[], T], size: int) -> T:
         """Run `work` in a thread; raise `KitUnavailable` if it takes too long for `size` bytes."""
         return self._wait(DaemonThreads().submit(work), size)
 
@@ -339,7 +336,7 @@ class _Container:
         if self._open:
             await self._open[0].close()
 
-    def _call(self, work: Callable[[KitContainer], Awaitable[T]], size: int) -> T:
+    def _call[T](self, work: Callable[[KitContainer], Awaitable[T]], size: int) -> T:
         """Run a request of `size` bytes in the container's event loop, signing in on first use.
 
         Raises:

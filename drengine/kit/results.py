@@ -1,7 +1,5 @@
 """Read the outcomes of runs from the kit. `runs/history/record_in_kit` records them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

@@ -5,8 +5,6 @@ deleted (`is_deleted`), `at_ms` and `is_compromised`. `init --new-kit` copies th
 new kit.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final

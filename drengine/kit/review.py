@@ -1,7 +1,5 @@
 """Show an owner what they are asked to sign, and say whether cards are outdated afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from difflib import unified_diff

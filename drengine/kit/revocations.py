@@ -1,7 +1,5 @@
 """Read which losses of access the kit's operators have accepted as intended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """List the roles that an estate needs, and find the gates that no one could approve."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple

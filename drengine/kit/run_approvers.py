@@ -3,8 +3,6 @@
 Count the person at this machine as having started a run, so that they can't approve it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Store with a run which kit it belongs to, so that it is found again from any folder."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple

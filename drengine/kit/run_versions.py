@@ -1,7 +1,5 @@
 """Verify the versions of the kit that are stored with a run, and add newer ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.common.canonical_json import canonical

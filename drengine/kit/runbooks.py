@@ -1,7 +1,5 @@
 """Find the runbook that is used in place of a shipped one, together with its child runbooks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Tell a person if the kit won't accept the evidence that their own key has sealed."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from drengine.common.errors import DrError

@@ -1,7 +1,5 @@
 """Address and store a kit's files, in a folder or a blob container. Files are only ever added."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterator
@@ -73,7 +71,7 @@ def is_same_content(name: str, first: bytes, second: bytes) -> bool:
         return False
     try:
         return canonical(parse_json(utf8_bytes(first))) == canonical(parse_json(utf8_bytes(second)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -1,7 +1,5 @@
 """Find out whether a kit would be lost with the HSM, its region or this machine, or expire."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

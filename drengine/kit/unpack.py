@@ -1,7 +1,5 @@
 """Write the kit's verified content as the files and folders that plans and runs take."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

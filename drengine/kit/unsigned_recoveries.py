@@ -3,8 +3,6 @@
 They are known from the requests of unverified people, who drive a run without an operator's key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby, islice

@@ -27,5 +27,3 @@ sharing and real wrapped keys. It connects only to itself.
 May import only `errors`, `shell` and `text` of `common`, so that it doesn't share the product's
 assumptions about Azure. Only `cli` and `drills` import it.
 """
-
-from __future__ import annotations

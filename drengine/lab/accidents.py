@@ -5,8 +5,6 @@ An accident of a key, a firewall or an endpoint hits the source HSM, or a vault 
 with `VAULT:`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 from functools import partial

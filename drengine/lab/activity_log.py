@@ -1,7 +1,5 @@
 """Write entries to the subscription's activity log; `sql.activity` serves them."""
 
-from __future__ import annotations
-
 import uuid
 import zlib
 from typing import Any, Final

@@ -4,8 +4,6 @@ The short names of the regions with Managed HSM come from a recorded error respo
 The geographies are the documented ones.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

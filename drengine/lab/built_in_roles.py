@@ -4,8 +4,6 @@ Actions on resource types that the lab doesn't have, such as support tickets, ar
 includes all `notActions` of these roles.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _COMMON_ACTIONS: Final = (

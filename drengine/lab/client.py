@@ -4,8 +4,6 @@ The client connects only to 127.0.0.1 on the lab's port, requests a tunnel to th
 name there, and trusts only the lab's CA. It cannot reach anything else.
 """
 
-from __future__ import annotations
-
 import http.client
 import ssl
 import time

@@ -8,8 +8,6 @@ Virtual time is `virtual_ms + (wall clock - wall_ms) * speed`, with the three nu
 The file is replaced atomically, so a reader never sees half of it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

@@ -4,8 +4,6 @@ None of them prints. `up` starts the server as a separate process that outlives 
 The others work on the lab's files or send requests to its port.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -5,8 +5,6 @@ nor its CA. Requests whose Host header doesn't name this machine are refused, so
 other sites can't read it.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

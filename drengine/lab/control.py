@@ -4,8 +4,6 @@ The control host `lab.drengine.invalid` serves the clock, the call log, disaster
 name can't exist in any public zone. One more route stands in for the operator's DNS server.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

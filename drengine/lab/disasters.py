@@ -6,8 +6,6 @@ opposite here. A few kinds set up the past instead: a finished recovery, a stand
 instance.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import secrets

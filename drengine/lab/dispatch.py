@@ -9,8 +9,6 @@ Rules:
 - Bearer tokens, SAS signatures and request bodies never reach the log.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

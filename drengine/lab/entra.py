@@ -1,7 +1,5 @@
 """The lab's directory service: discovery documents, and tokens for its principals."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -4,8 +4,6 @@ This runs once per lab home, in the server's process, through the same functions
 use. If the lab was killed halfway, the build starts again and replaces what exists.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from dataclasses import replace

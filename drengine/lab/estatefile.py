@@ -10,8 +10,6 @@ Rules:
 - Each instance names a key of the estate. Names of one kind are unique, ignoring case.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Mapping

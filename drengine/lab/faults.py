@@ -12,8 +12,6 @@ Rules:
 - Faults that change the estate (a lost region, a deleted identity) are in `disasters`.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

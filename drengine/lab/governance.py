@@ -1,7 +1,5 @@
 """Build the groups, role assignments and locks of an estate, and check their references."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from typing import Final

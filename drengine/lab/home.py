@@ -10,8 +10,6 @@ server.json  server.lock  server.log             the running server
 ```
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -4,16 +4,14 @@ A request's JSON body is checked for the types of its members before any handler
 This module does no input or output.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
-DeliveryKind: TypeAlias = Literal["normal", "reset", "withhold", "drip", "break-off"]
-Auth: TypeAlias = Literal["none", "arm", "hsm", "vault", "storage"]
+type DeliveryKind = Literal["normal", "reset", "withhold", "drip", "break-off"]
+type Auth = Literal["none", "arm", "hsm", "vault", "storage"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +47,7 @@ class Request:
         """Return the parsed body; raise a 400 if it is not JSON."""
         try:
             return json.loads(self.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise LabFault(400, "BadParameter", "The request body is not valid JSON.") from None
 
     def json_object(self) -> dict[str, Any]:

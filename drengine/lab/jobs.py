@@ -7,8 +7,6 @@ Rules:
   the call log shows as the effect `job.failed`.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

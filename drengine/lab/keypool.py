@@ -5,8 +5,6 @@ meanwhile, so other requests continue. A handler calls `take`; if the pool is em
 `NotReadyYet`, and the handler is called again once a key is ready.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict, deque
 from collections.abc import Sequence

@@ -5,8 +5,6 @@
 - `build_hub_and_spoke`: a hub network in each region, with its own zone and one endpoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

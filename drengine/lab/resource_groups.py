@@ -5,8 +5,6 @@ purged. Everything else is deleted permanently. A group with an HSM that is exte
 region can't be deleted, because that HSM can't.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The handlers and the stored state stay tidy. Only requests with a `User-Agent` a
 every SDK and `az` send one; the lab's own services don't.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

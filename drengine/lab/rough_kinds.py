@@ -1,7 +1,5 @@
 """The ways in which a rough lab is untidy, and which of them a seed chooses. Pure."""
 
-from __future__ import annotations
-
 import hashlib
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """All routes and all jobs of the lab, concatenated."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.lab import control, entra, resource_groups

@@ -7,8 +7,6 @@ answered for.
 All of its code is loaded at the start: a lab continues while drengine is installed again.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -8,8 +8,6 @@ The server speaks HTTP/1.1 with keep-alive, framed by h11, with one thread per c
 that is malformed, too long or incomplete gets an error in the format of the host's service.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

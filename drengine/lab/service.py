@@ -7,13 +7,11 @@ handlers call also raise `LabFault`, and choose its status and code themselves.
 This module does no input or output.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from drengine.lab.client import LoopbackClient
 from drengine.lab.clock import LabHomeClock
@@ -33,8 +31,6 @@ from drengine.lab.settings import Settings
 from drengine.lab.store import Store, Tx
 from drengine.lab.tls import TrustAnchor
 from drengine.lab.tokens import mint_token
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -82,7 +78,7 @@ class LabCall:
     done: list[Any] = field(default_factory=list)
     """Holds the result of `outside`, once its work has run for this request."""
 
-    def outside(self, work: Callable[[], T]) -> T:
+    def outside[T](self, work: Callable[[], T]) -> T:
         """Return the result of `work`, which is run outside the request's transaction.
 
         This lets `work` call other services of the lab. The first call raises `NotReadyYet`; the
@@ -121,7 +117,7 @@ class LabCall:
         return {"retry-after": "10"} if own and settings.sends_retry_after else {}
 
 
-Handler: TypeAlias = Callable[[LabCall], Response]
+type Handler = Callable[[LabCall], Response]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """Render the resources of `consumers/services`. SQL's lists of databases include some of them."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab.service import resource, type_of

@@ -5,8 +5,6 @@ is unknown; a careful client must work with each of its values. The service that
 adds it to `Lab.reached`, and `tests/campaigns/plays` needs a scenario for it.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import os

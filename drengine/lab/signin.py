@@ -4,8 +4,6 @@ This writes the same profile as `az login --service-principal`. It uses the Azur
 library, so the CLI itself need not be installed. It fails unless the environment names a lab.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -6,8 +6,6 @@ Every estate has names that real Azure doesn't allow: an HSM with `--` and a sto
 with `-`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, is_dataclass, replace
 from functools import cache

@@ -1,7 +1,5 @@
 """The status document of a lab: what a person or a program needs to work with it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.lab.arm import resource as hsms

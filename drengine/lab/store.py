@@ -8,8 +8,6 @@ Rules:
   always a power cut.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -5,8 +5,6 @@ the CA only in that lab's environment. Certificates have the extensions that
 `VERIFY_X509_STRICT` requires.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import ssl
 import threading

@@ -5,8 +5,6 @@ accepts one. A token is valid here if its tenant, audience and times are right. 
 wall-clock time, because clients renew tokens by their own clock.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time
@@ -104,7 +102,7 @@ def _decode_claims(token: str) -> dict[str, Any] | None:
             json.loads(base64.urlsafe_b64decode(part + "=" * (-len(part) % 4)))
             for part in parts[:2]
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     is_unsigned = (
         isinstance(claims, dict) and isinstance(header, dict) and header.get("alg") == "none"

@@ -5,8 +5,6 @@ reseeded. A deleted store is reported like a network fault or a deleted key, so 
 log tells them apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Say how the outages of a tenant relate to the key store that `recover` works on. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from drengine.present.outages import KeyStoreName, TenantOutage, list_outages

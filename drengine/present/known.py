@@ -1,7 +1,5 @@
 """Read the consumers of an earlier reading by their ids, so that no failed list hides them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 

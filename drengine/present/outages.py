@@ -1,7 +1,5 @@
 """List the outages in a reading of the tenant. `scan` and `recover` both use this. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Find the instances that have a secondary's databases, also if its group is gone. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -4,15 +4,13 @@ No failed read is raised: it is in the result's `errors`, or makes a link unread
 a read that the `ReadLimit` cuts off, so the most important come first: consumers, groups and keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import compress
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.access.manager_keys import list_versions, with_manager_keys
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations
@@ -87,9 +85,6 @@ from drengine.present.reading import (
 )
 from drengine.present.scout import scouting
 from drengine.runbook.types.plan import CloudIdentity
-
-T = TypeVar("T")
-S = TypeVar("S")
 
 Progress = Callable[[str, int, int], None]
 """Receives what is being read, how many are done, and how many there are."""
@@ -719,14 +714,14 @@ class TenantReader:
         listed = await list_versions(self.cloud, vault.id, name, consumers)
         return why if listed is None else listed
 
-    async def _try(self, path: str, reading: Awaitable[T], default: S) -> T | S:
+    async def _try[S, T](self, path: str, reading: Awaitable[T], default: S) -> T | S:
         try:
             return await reading
         except AzureError as error:
             self.errors[path] = error
             return default
 
-    async def _each(
+    async def _each[S, T](
         self, what: str, read: Callable[[S], Awaitable[T]], items: Sequence[S], at_once: int = 32
     ) -> list[T]:
         """Read all items concurrently, and report the progress."""

@@ -1,7 +1,5 @@
 """Hold what a scan has read: the resources that use keys, and their HSMs and vaults. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Keep account of the kinds of request that a scan sends, and of what became of them."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ A lost region may leave a list without a response, and afterwards each read of i
 both waits run at the same time, the later reads of that region fail at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

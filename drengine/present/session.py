@@ -1,7 +1,5 @@
 """Sign in and read a tenant. It needs no kit or state, and the transport refuses every change."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Final, cast

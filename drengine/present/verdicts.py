@@ -4,8 +4,6 @@ A store's diagnosis knows only that store. This adds what the rest of the tenant
 groups, a consumer's keys in other stores, and databases that ask for the key of another store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 

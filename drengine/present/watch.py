@@ -3,8 +3,6 @@
 The reading yields to the command's own requests, can't fail the command, and isn't evidence.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable

@@ -5,8 +5,6 @@ second message with one key, so each worsening is a further *alert*, and the all
 Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

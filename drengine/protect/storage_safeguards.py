@@ -1,7 +1,5 @@
 """Read what protects the accounts of the backups and the kit from an accidental deletion."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final

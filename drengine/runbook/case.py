@@ -4,8 +4,6 @@ A condition that depends on Azure, on the run or on a missing input stays open, 
 applies. The few things that the ordinary case assumes are listed in `Case.assumptions`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Declared outputs are read first. The rest is stored only with the usual forms of
 and the auditor's record has none of it.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Final

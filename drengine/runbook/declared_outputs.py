@@ -4,8 +4,6 @@ An output is a line `NAME=VALUE`, or the lines between `NAME<<END` and `END`. Th
 the command runs, because only the end of its log is kept. A value is whole, or else it is missing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Everything that may happen is listed, with its condition. A `Case` narrows that down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any

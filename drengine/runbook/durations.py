@@ -1,7 +1,5 @@
 """Read durations such as `4h` or `1h30m`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

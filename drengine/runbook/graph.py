@@ -1,7 +1,5 @@
 """Order the steps of a runbook, and refuse orders that are not safe."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import lru_cache
@@ -36,7 +34,7 @@ def can_be_ordered(runbook: Runbook) -> bool:
     """Return whether all `needs` name steps of the runbook, and form no cycle."""
     try:
         in_order(runbook)
-    except (KeyError, CycleError):
+    except KeyError, CycleError:
         return False
     return True
 

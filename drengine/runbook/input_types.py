@@ -4,8 +4,6 @@ Text from the command line and JSON from a file give the same values. A value th
 is never repeated in a message.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Assign given values to the inputs of a runbook, and report all problems at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final

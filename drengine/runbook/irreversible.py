@@ -1,7 +1,5 @@
 """Find the steps whose actions can't be undone, whether or not the runbook marks them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Such a step has no response from which its outputs could be taken. Most actions 
 they verify the step; the others are given with `--set NAME=VALUE`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -145,7 +143,7 @@ def read_output(text: str, kind: type) -> Json:
     try:
         value: Json = json.loads(text)
         canonical(value)  # a journal holds no fractions, for example
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if type(value) is kind else None
 

@@ -1,7 +1,5 @@
 """Collect the problems of a document with their places, so that all are reported at once."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ Four are phases of `mhsm-full-recovery`. The pre-restore backup is a part of the
 because a company's added steps rely on that phase's extent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

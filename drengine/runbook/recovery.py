@@ -4,8 +4,6 @@ A recovery must prove its result. A step that an extension adds must not stop or
 steps, unless it is marked `required`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

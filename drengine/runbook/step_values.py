@@ -4,8 +4,6 @@ YAML keeps `no` and `False` as text, and any text is true in Python. So a value 
 the type of its parameter, or refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Suggest a known name for one that is not known."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from difflib import get_close_matches
 from typing import Final

@@ -1,7 +1,5 @@
 """Explain how to add approvers to an open run that follows its kit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from drengine.common.shell import command

@@ -1,7 +1,5 @@
 """Append notes to the journal of a run that no process is driving."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 

@@ -5,13 +5,11 @@ from a trust folder can't change later. A register from a kit is replaced by eac
 the kit that the owners sign.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.common.canonical_json import parse_file
 from drengine.common.errors import (
@@ -45,14 +43,12 @@ from drengine.runbook.types.plan import Plan, PlanPart
 from drengine.runbook.types.runbook import Gate, Runbook, RunClass
 from drengine.runs.add_approvers import how_to_add_approvers
 
-Setup = TypeVar("Setup", bound=RunSetup)
-
 DOCUMENT: Final = "approvers"
 _STANDING: Final = "standing"
 _MAX_STANDING_BYTES: Final = 1 << 16
 
 
-def with_approvers(
+def with_approvers[Setup: RunSetup](
     env: Setup,
     run: RunId,
     folder: Path | None,
@@ -99,7 +95,7 @@ def with_approvers(
     return replace(_with_register(env, register), kit_version=kit_version)
 
 
-def with_kit_approvers(
+def with_kit_approvers[Setup: RunSetup](
     env: Setup, version: Version, starters: Sequence[str], warn: Callable[[str], None]
 ) -> Setup:
     """Return `env` for a new run whose approvers come from a kit, beginning with `version`.
@@ -166,7 +162,7 @@ def _check_later_submit(
             )
 
 
-def with_standing(env: Setup, run: RunId, file: Path | None) -> Setup:
+def with_standing[Setup: RunSetup](env: Setup, run: RunId, file: Path | None) -> Setup:
     """Return `env` with the standing approval in `file`, or else the one stored with the run.
 
     A standing approval is signed in advance, and approves one gate in repeated runs. The one in
@@ -410,7 +406,7 @@ def _make_judge(store: JournalStore, run: RunId, first_register: ApproverRegiste
     return judge_in_run
 
 
-def _with_register(env: Setup, register: ApproverRegister) -> Setup:
+def _with_register[Setup: RunSetup](env: Setup, register: ApproverRegister) -> Setup:
     """Return `env` with the register's digest, and a function that checks signed decisions."""
     judge_in_run = _make_judge(env.store, env.plan.run_id, register)
     return replace(env, judge=judge_in_run, approvers=register.digest)

@@ -4,8 +4,6 @@ A run can't continue here if the copy has more records than this state directory
 describe requests that this machine doesn't know about. Cancelling is always possible.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

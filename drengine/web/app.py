@@ -1,7 +1,5 @@
 """Build the web application: routes, access checks, rate limits and security headers."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from contextlib import suppress

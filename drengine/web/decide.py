@@ -1,7 +1,5 @@
 """Serve the pages on which people sign with a passkey, or create one."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Take the decisions that people make on a drill's page, where they need no passkey."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from typing import Final

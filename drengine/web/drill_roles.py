@@ -1,7 +1,5 @@
 """Store what people decide on a drill's page. The page writes it, and the drill acts on it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Handle the requests for the list of runs, the page of a run, its report, notes and sign-in."""
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import AsyncIterator
@@ -148,8 +146,8 @@ class Pages:
             view = read_run(store, _run_of(request))
             names = {}
             for step_request in view.requests.values():
-                for digest in documents_of(step_request):
-                    names[digest] = f"{digest}.json"
+                for document in documents_of(step_request):
+                    names[document] = f"{document}.json"
             for note in view.notes:
                 names[str(note.body.get("sha256"))] = str(note.body.get("file"))
             if sha256 not in names:

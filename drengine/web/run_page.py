@@ -5,8 +5,6 @@ Parts contain points in time; the browser computes durations from them. The temp
 fields of these classes by name.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

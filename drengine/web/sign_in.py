@@ -4,8 +4,6 @@ Only digests of the secrets in links and cookies are stored. An invitation is a 
 renamed when a browser uses it, so that no other browser can.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import secrets
@@ -173,5 +171,5 @@ def _read_person(file: Path) -> InvitedPerson | None:
     """Return the person in a file; None if it is missing, or a crash left it incomplete."""
     try:
         return InvitedPerson(**json.loads(file.read_bytes()))
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return None

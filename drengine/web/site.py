@@ -1,7 +1,5 @@
 """Provide what every page needs: the state directory, address, sign-ins and templates."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

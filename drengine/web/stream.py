@@ -3,8 +3,6 @@
 One thread reads the journals and renders, however many pages are open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets
@@ -12,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from drengine.common.ids import RunId
 from drengine.common.unexpected import report_if_unexpected
@@ -40,7 +38,6 @@ _KEPT_SECONDS: Final = 60.0
 _HEARTBEAT_SECONDS: Final = 15.0
 _REWORDED: Final = {RecordType.RUN_CREATED: "created", RecordType.RUN_OPENED: "opened"}
 _EARLY_ENDS: Final = (RecordType.RUN_CANCELLED, RecordType.RUN_ROLLBACK)
-_T = TypeVar("_T")
 
 
 class RenderedPage(NamedTuple):
@@ -295,7 +292,7 @@ class Feed:
             with suppress(TimeoutError):
                 await asyncio.wait_for(changed.wait(), _HEARTBEAT_SECONDS)
 
-    async def _in_reading_thread(self, work: Callable[..., _T], *values: object) -> _T:
+    async def _in_reading_thread[T](self, work: Callable[..., T], *values: object) -> T:
         """Call a function in the reading thread, the only one that may use the store.
 
         This also starts polling the journals, unless that is running.

@@ -1,7 +1,5 @@
 """Find the commands that a text names."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 

@@ -8,8 +8,6 @@ Only the `earlier_*` modules may read what releases have stored, and the functio
 text that isn't drengine's English.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator, Mapping

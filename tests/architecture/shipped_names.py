@@ -4,8 +4,6 @@ A decision by name treats a copy of a runbook, or a plugin's action, differently
 Ask the action's spec, the plan or `estate.recovery.purpose` instead.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from functools import cache

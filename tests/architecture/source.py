@@ -1,7 +1,5 @@
 """The modules of the package, parsed."""
 
-from __future__ import annotations
-
 import ast
 from functools import cached_property
 from pathlib import Path

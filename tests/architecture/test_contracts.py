@@ -1,7 +1,5 @@
 """The import contracts of pyproject.toml refuse what their names say."""
 
-from __future__ import annotations
-
 import sys
 from copy import deepcopy
 from functools import cache

@@ -1,7 +1,5 @@
 """What the manual says can be followed: its links lead somewhere, its options exist."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

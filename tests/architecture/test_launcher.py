@@ -1,7 +1,5 @@
 """A fork of the launcher behaves like a new interpreter, in every way that tests rely on."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

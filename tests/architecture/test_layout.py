@@ -1,7 +1,5 @@
 """The engine stands alone, and what describes the layout agrees with it."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

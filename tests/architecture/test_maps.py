@@ -3,8 +3,6 @@
 A map names a module between backticks, or in the left column of a table.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The seeded bugs can still be planted, and each names tests that exist."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

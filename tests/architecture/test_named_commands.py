@@ -1,7 +1,5 @@
 """Every command that a text names can be typed: hints are read at the worst of times."""
 
-from __future__ import annotations
-
 import pytest
 from architecture.named_commands import PROSE, QUOTED, unknown_in
 from architecture.source import ROOT

@@ -1,7 +1,5 @@
 """The search for shipped names finds each way of deciding by one; test_source.py applies it."""
 
-from __future__ import annotations
-
 import pytest
 from architecture.shipped_names import names_in
 from architecture.source import Module

@@ -1,7 +1,5 @@
 """Code decides by data, and not by the words of drengine's sentences."""
 
-from __future__ import annotations
-
 import pytest
 from architecture.searched_sentences import FROM_OUTSIDE, NOT_ENGLISH, list_searches
 from architecture.source import Module, parse_package

@@ -1,7 +1,5 @@
 """Nothing is left half done, and no secret is shipped."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 They are in one file because one worker runs a file: so the package is parsed only once.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 

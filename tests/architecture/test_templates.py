@@ -1,7 +1,5 @@
 """Templates stay readable: long decisions belong in Python, and HTML is indented."""
 
-from __future__ import annotations
-
 from drengine.common.installation import template_folder
 
 MAX_LINE_LENGTH = 120

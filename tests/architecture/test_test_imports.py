@@ -1,7 +1,5 @@
 """No file imports a test file: what tests share is in a helper module."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each rule of starting a run holds on every way and for every runbook, or has a named exception."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

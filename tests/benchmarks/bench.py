@@ -10,8 +10,6 @@ compared they run in turn, so that a busy machine slows both.
   (`serve_bench`): see the modules of those names.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics
@@ -122,7 +120,7 @@ def note_peaks(pid: int, peaks: dict[str, float]) -> None:
     for process in family:
         try:
             line, size = " ".join(process.cmdline()), process.memory_info().rss / 1e6
-        except (psutil.NoSuchProcess, psutil.ZombieProcess):
+        except psutil.NoSuchProcess, psutil.ZombieProcess:
             continue
         is_engine = "drill_worker" in line or " drengine run" in line
         kind = "engine" if is_engine else "drill" if process.pid == pid else "other"

@@ -5,8 +5,6 @@ one machine, the contributions of an open ceremony, and `az ... restore-blob`. W
 azure-cli (build/azure-cli or .venv-az) there is nothing to compare, and nothing is measured.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -5,8 +5,6 @@ home, and its signed records and objects in the kit and in the home's copy of it
 container doesn't grow. The processor time of a probe is compared with that of a check, too.
 """
 
-from __future__ import annotations
-
 import resource
 import statistics
 import subprocess

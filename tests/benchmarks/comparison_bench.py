@@ -4,8 +4,6 @@
 count. That inventory is then compared with a second copy of itself.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

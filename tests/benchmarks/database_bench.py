@@ -5,8 +5,6 @@ the least that a fenced journal does: one `INSERT` of a line that is ready, only
 the right token. Both are one statement and one commit, on one server, in turn.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 from pathlib import Path

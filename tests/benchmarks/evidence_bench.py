@@ -9,8 +9,6 @@ reads the same files, so that a slow machine shows. A run of 10,000 steps is ren
     python tests/benchmarks/evidence_bench.py [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

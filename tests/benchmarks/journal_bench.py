@@ -13,8 +13,6 @@
   until its first request reaches the lab.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

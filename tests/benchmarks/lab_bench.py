@@ -8,8 +8,6 @@
   after ten seconds of their key checks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import shutil

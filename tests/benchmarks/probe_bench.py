@@ -6,8 +6,6 @@ right after a probe has read its instance, and a blocked network right after its
 The case `private` has private endpoints, and also runs `check --if-due` every second minute.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import sys

@@ -4,8 +4,6 @@ A section is a module with `measure() -> list[Figure]`, which runs alone or from
 A figure without a goal is there to be read beside the others.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass

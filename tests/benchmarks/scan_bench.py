@@ -4,8 +4,6 @@ Both are timed from their start to their end, one after the other. `az` gets one
 read that it has a command for, and runs them one at a time, as a person's script does.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -7,8 +7,6 @@ run's page; both in turn, five times. The median of the pairs counts.
     python tests/benchmarks/serve_bench.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -18,8 +18,6 @@ because they mostly wait. The time ends when the lab has switched the last prote
 `side-drengine` plays only drengine with three instances, with and without that lag: 17 minutes.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Compile the alerts that `check --schedule` writes, and a practice's set-up. A warning fails."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

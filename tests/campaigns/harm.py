@@ -1,14 +1,9 @@
 """Give each fault that a campaign finds its harm, so that a report shows the worst first."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from functools import wraps
-from typing import ParamSpec
-
-P = ParamSpec("P")
 
 
 class Harm(IntEnum):
@@ -31,7 +26,7 @@ class Harm(IntEnum):
     def of_all(self, texts: Iterable[str]) -> Iterator[str]:
         return map(self.of, texts)
 
-    def judge(self, judge: Callable[P, Iterable[str]]) -> Callable[P, Iterator[str]]:
+    def judge[**P](self, judge: Callable[P, Iterable[str]]) -> Callable[P, Iterator[str]]:
         """Decorate a function that yields faults."""
 
         @wraps(judge)

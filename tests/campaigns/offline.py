@@ -1,7 +1,5 @@
 """Install from the offline folder as the manual says, and hold a ceremony, without a network."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

@@ -1,13 +1,9 @@
 """The option `--part K/N`, which splits a long replay among several jobs."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence
-from typing import NamedTuple, TypeVar
-
-_Story = TypeVar("_Story")
+from typing import NamedTuple
 
 
 class Part(NamedTuple):
@@ -23,7 +19,9 @@ class Part(NamedTuple):
             raise argparse.ArgumentTypeError(f"'{text}' isn't K/N with K from 1 to N, such as 2/3")
         return cls(int(match[1]), int(match[2]))
 
-    def select(self, stories: Sequence[_Story], parser: argparse.ArgumentParser) -> list[_Story]:
+    def select[Story](
+        self, stories: Sequence[Story], parser: argparse.ArgumentParser
+    ) -> list[Story]:
         """Return this part's stories. An empty part is an error, because it would pass unseen."""
         if self.number > len(stories):
             parser.error(

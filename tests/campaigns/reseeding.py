@@ -10,8 +10,6 @@ Then the secondary lacks its role, heals late, or was the primary. Nothing may b
 copy that only lacked its key must be online at the end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

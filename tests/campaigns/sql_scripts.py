@@ -5,8 +5,6 @@ unchanged, except for the client secret. ScriptDom then parses that text, and th
 it builds in strings. Nothing is executed.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

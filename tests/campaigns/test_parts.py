@@ -1,7 +1,5 @@
 """`--part K/N` splits a replay."""
 
-from __future__ import annotations
-
 import argparse
 
 import pytest

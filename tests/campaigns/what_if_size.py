@@ -1,7 +1,5 @@
 """Measure what planning ahead adds to a check of 2,000 keys and 50 instances: `make what-if`."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 import time

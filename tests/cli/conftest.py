@@ -1,7 +1,5 @@
 """Fixtures of the command-line tests: an own home, and commands run in this process."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Corrective actions from opening to closing, and the catalogue of what steps can do."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 

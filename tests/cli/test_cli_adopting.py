@@ -1,7 +1,5 @@
 """Whoever ends a run that leaves an HSM is told how a new run can use it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

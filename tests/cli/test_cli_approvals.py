@@ -1,7 +1,5 @@
 """Signed decisions on a gate as people make them: on the command line, and judged by the engine."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

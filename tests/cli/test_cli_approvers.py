@@ -1,7 +1,5 @@
 """The people that a run is started with, held against the gates it will come to."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

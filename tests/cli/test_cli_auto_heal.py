@@ -1,7 +1,5 @@
 """Plan and status tell whether databases have their key back while they heal by themselves."""
 
-from __future__ import annotations
-
 from dataclasses import make_dataclass
 from types import SimpleNamespace
 from typing import Any

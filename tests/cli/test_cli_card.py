@@ -1,7 +1,5 @@
 """The card for 3 a.m.: what the page has for someone who was just woken up."""
 
-from __future__ import annotations
-
 import html
 import re
 from types import SimpleNamespace

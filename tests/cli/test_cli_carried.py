@@ -1,7 +1,5 @@
 """A person who has never had access to the kit answers a carried request with the kit's words."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A copy of an HSM's keys stands in red until it is purged, and no word leaves it behind."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from unittest.mock import Mock

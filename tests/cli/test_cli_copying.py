@@ -1,7 +1,5 @@
 """The copy off this host while a run goes on: a place that is gone for a while, or for good."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The whole command line with journals in PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

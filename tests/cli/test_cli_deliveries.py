@@ -1,7 +1,5 @@
 """Files that are handed in to a run: another one in the place of the first, and wrong ones."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """How `drengine drill` says how a drill ended."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 And the commands that record something where no process drives a run: the copy shows it.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

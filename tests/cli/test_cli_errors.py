@@ -1,7 +1,5 @@
 """Bad input: a clear message, its exit code, a next step, and nothing done."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """No command that talks to Azure can forget `--record-answers`."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`explain` shows what an action declares, and the lifecycles of runs and steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.state.run import RunStatus, StepStatus

@@ -1,7 +1,5 @@
 """A newcomer's wrong file or value is answered with its remedy."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.ceremony.documents.domain import parse_security_domain

@@ -1,7 +1,5 @@
 """Every command explains itself, and asking costs nothing."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

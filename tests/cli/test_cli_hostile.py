@@ -1,7 +1,5 @@
 """What comes from outside reaches a terminal as text: it moves, hides and recolours nothing."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

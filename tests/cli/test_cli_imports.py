@@ -1,7 +1,5 @@
 """The commands that people repeat during an incident import only what they need."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

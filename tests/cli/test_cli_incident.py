@@ -1,7 +1,5 @@
 """An incident in the future: every recovery time would be counted from it."""
 
-from __future__ import annotations
-
 import io
 import sys
 import time

@@ -1,7 +1,5 @@
 """Where the paths of an inputs file and of a campaign point."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

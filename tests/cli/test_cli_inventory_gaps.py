@@ -1,7 +1,5 @@
 """`inventory` shows the gaps of its search while there is still time to close them."""
 
-from __future__ import annotations
-
 import json
 
 from click.testing import CliRunner

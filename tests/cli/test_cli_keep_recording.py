@@ -1,7 +1,5 @@
 """The command that continues a recorded run records into the same folder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """At a terminal, one `drengine approve` answers the requests of a whole incident."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Which run `@latest` is where a home has more than one."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What a text sends its reader to is there for who installed a wheel, too."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

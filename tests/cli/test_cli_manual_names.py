@@ -1,7 +1,5 @@
 """`drengine explain` reaches every page of the manual, and every rule of the scan."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

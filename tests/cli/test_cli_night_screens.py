@@ -1,7 +1,5 @@
 """What deputies, custodians and owners read at night says what to do next, and who does it."""
 
-from __future__ import annotations
-
 import io
 import sys
 from dataclasses import replace

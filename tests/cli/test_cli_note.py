@@ -1,7 +1,5 @@
 """Notes: what people saw and did, in the run's timeline and evidence."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

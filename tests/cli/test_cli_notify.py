@@ -1,7 +1,5 @@
 """Notifications: real servers on this machine take them, refuse them, or say nothing."""
 
-from __future__ import annotations
-
 import base64
 import email
 import email.policy

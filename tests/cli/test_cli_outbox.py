@@ -1,7 +1,5 @@
 """The outbox: any process sends what is due, once."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

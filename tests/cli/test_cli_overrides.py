@@ -1,7 +1,5 @@
 """The outputs that `resolve` and `mark-done` need, and the gates that still hold a run."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

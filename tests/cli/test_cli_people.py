@@ -1,7 +1,5 @@
 """What people see of a run and say to it, without any cloud."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import subprocess

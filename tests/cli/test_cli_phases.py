@@ -1,7 +1,5 @@
 """The terminal shows phases by title, and who is needed; `--verbose` shows the steps."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 

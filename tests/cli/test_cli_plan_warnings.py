@@ -1,7 +1,5 @@
 """The screen of `recover` leaves out the warnings that are about the runbook, not the estate."""
 
-from __future__ import annotations
-
 from drengine.cli.runs.write_plan import plan_cautions
 from drengine.common.cautions import Audience
 from drengine.host.runbooks.library import catalogue

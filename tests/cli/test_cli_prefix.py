@@ -1,7 +1,5 @@
 """Commands printed under `drengine lab exec` can be pasted into the shell that it was typed in."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

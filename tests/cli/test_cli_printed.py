@@ -1,12 +1,10 @@
 """Commands that are printed can be pasted into a shell, whatever a path or a name is made of."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re
 import shlex
-import signal
+import subprocess
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -231,17 +229,18 @@ def test_what_follows_a_take_over_is_what_moves_the_run_on(command, story):
 
 def on_terminal(arguments, home, until, columns=60):
     """Return what a command line writes to a terminal, until a text comes or it ends."""
-    command = launcher.command(*arguments)
-    pid, terminal = pty.fork()
-    if pid == 0:
-        os.environ |= {"DRENGINE_HOME": str(home), "TERM": "xterm", "COLUMNS": str(columns)}
-        os.execv(command[0], command)  # noqa: S606
+    terminal, end = pty.openpty()
+    settings = {"DRENGINE_HOME": str(home), "TERM": "xterm", "COLUMNS": str(columns)}
+    process = subprocess.Popen(
+        launcher.command(*arguments), stdin=end, stdout=end, stderr=end, env=os.environ | settings
+    )
+    os.close(end)
     said = b""
     with suppress(OSError):  # the terminal of a process that has ended
         while until not in said and (more := os.read(terminal, 65536)):
             said += more
-    os.kill(pid, signal.SIGKILL)
-    os.waitpid(pid, 0)
+    process.kill()
+    process.wait()
     os.close(terminal)
     return said.decode()
 

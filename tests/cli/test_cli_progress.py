@@ -1,7 +1,5 @@
 """Lines of a run for pipes and logs: every event, and now and then a sign of life."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

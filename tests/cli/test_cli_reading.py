@@ -1,7 +1,5 @@
 """What only reads needs no room on the disk and no right to write in the home."""
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """`drengine ready` tells what the last check of an HSM has found."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`drengine ready` compares the checks of a home, and follows the HSM that serves."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from functools import partial

@@ -1,7 +1,5 @@
 """`--record-answers` and `lab compare`: what is written, what is found, and that no run ends by it."""
 
-from __future__ import annotations
-
 import errno
 import json
 import multiprocessing

@@ -1,7 +1,5 @@
 """How `recover` turns to work that nobody has named, and how it ends without any."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

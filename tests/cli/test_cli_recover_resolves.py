@@ -1,7 +1,5 @@
 """At a terminal, `recover` asks the question of `resolve` and continues."""
 
-from __future__ import annotations
-
 import pytest
 from support.kit_requests import Keyboard
 from support.sent_records import unknown

@@ -1,7 +1,5 @@
 """The lab offers the command that fits what was lost, with inputs that fit it, too."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import UsageError

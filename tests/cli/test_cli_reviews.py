@@ -1,7 +1,5 @@
 """`drengine evidence review` and `attach`: what people say of a sealed bundle, and who sees it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

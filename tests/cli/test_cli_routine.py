@@ -1,7 +1,5 @@
 """Daily checks and refreshes stay out of the way of incidents."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A runbook is shown in words, and the step tables of the shipped pages come from that."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

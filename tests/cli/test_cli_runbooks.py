@@ -1,7 +1,5 @@
 """Runbooks are listed by their situation, and one of your own begins with a file that is valid."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a person says to a run, and what the answer tells of it."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

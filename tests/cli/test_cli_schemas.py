@@ -1,7 +1,5 @@
 """Programs get schemas of the output, and the commands that answer what a run waits for."""
 
-from __future__ import annotations
-
 import pytest
 from jsonschema import Draft202012Validator
 from support.schemas import conforming, validator

@@ -1,7 +1,5 @@
 """An error, or a command that doesn't exist, leads to its remedy."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.cli.output import show_error

@@ -1,7 +1,5 @@
 """What is installed beside the program says what the program says."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

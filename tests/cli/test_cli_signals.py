@@ -1,7 +1,5 @@
 """The command line sends exactly the signals that the engine accepts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace

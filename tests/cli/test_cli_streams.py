@@ -1,7 +1,5 @@
 """Who reads what a command tells: away, asleep, or a full disk."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A tabletop that an earlier version drove in earnest."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.state.records import RecordType as R

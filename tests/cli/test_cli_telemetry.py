@@ -1,7 +1,5 @@
 """Traces and metrics: a real collector on this machine takes them, refuses, or says nothing."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

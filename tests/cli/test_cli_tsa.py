@@ -1,7 +1,5 @@
 """`drengine key trust-tsa`: whose time stamps count is entered by a command, and only then do they."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What the screens say of a rollback, of child runs, and of words that did not count."""
 
-from __future__ import annotations
-
 import shlex
 from dataclasses import replace
 

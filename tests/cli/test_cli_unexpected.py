@@ -1,7 +1,5 @@
 """A bug that doesn't end a command leaves a trace, and a check of trust fails closed."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Files with escapes, and files that would take minutes or gigabytes to read naively."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """`drengine approve` without arguments answers what waits for a person in the kit."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

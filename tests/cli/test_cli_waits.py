@@ -1,7 +1,5 @@
 """Every display asks the same people, and names no command that is already done."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What works on Windows, as far as Linux can show it, and keys on drives without permissions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A worker checks its settings before it takes a run."""
 
-from __future__ import annotations
-
 
 def test_a_worker_refuses_an_unknown_way_to_sign_in(command, monkeypatch):
     monkeypatch.setenv("DRENGINE_AUTH", "managed_identity")

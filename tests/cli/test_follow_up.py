@@ -1,7 +1,5 @@
 """mhsm-protect-again takes its inputs from a recovery, and follows only the newest one."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import asdict

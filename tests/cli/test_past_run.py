@@ -1,7 +1,5 @@
 """What a follow-up run reads of its recovery: the incident's time, and the child runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

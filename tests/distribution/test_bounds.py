@@ -1,7 +1,5 @@
 """An installation without the lock can't get a release that the transport was not tested with."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A newcomer finds every check, and CI says where its time goes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

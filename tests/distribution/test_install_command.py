@@ -1,7 +1,5 @@
 """The command that adds an extra fits the installation, and never fetches the name `drengine`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

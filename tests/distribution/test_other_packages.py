@@ -1,7 +1,5 @@
 """The package of docs/example is installed as a user's would be, and its parts are used."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

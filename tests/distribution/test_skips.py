@@ -1,7 +1,5 @@
 """Under .ci/run a test is skipped only for a reason that is no missing tool."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

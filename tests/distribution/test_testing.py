@@ -1,7 +1,5 @@
 """The test kit for actions of other packages finds what a crash breaks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """A build names the address that its clone came from, and never a secret or a guess."""
 
-from __future__ import annotations
-
 import runpy
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The offline folder has what each system needs, and accepts only its own wheels."""
 
-from __future__ import annotations
-
 import hashlib
 import runpy
 import tomllib
@@ -18,7 +16,7 @@ wheels = SimpleNamespace(**runpy.run_path(str(ROOT / ".ci" / "wheels.py")))
 def test_markers_are_evaluated_for_the_target_system():
     pins = wheels.read_locks(wheels.LOCKS)
     linux, windows = (
-        {pin.name for pin in wheels.needed_on(system, "3.12", pins)}
+        {pin.name for pin in wheels.needed_on(system, wheels.PYTHON, pins)}
         for system in ("Linux", "Windows")
     )
     assert "pywin32" in windows - linux

@@ -1,7 +1,5 @@
 """A stage for faults: the drill's lab after the disaster, with a plan ready to run."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import tempfile

@@ -3,8 +3,6 @@
 Taking a run over is in `test_operators`, moving it to another host in `test_two_hosts`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

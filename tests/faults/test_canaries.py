@@ -1,7 +1,5 @@
 """No secret leaves the process: 40 canaries in six encodings over a faulted, resumed run."""
 
-from __future__ import annotations
-
 import base64
 import os
 import resource

@@ -4,8 +4,6 @@ The disk is an SQLite VFS (`campaigns.journal_damage.disk`). After every failure
 nothing that was acknowledged is missing, and the failed store does nothing more.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from contextlib import suppress

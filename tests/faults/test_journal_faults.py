@@ -3,8 +3,6 @@
 Every trial is seeded and prints the line that replays it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """The interpreter's own SQLite on calls that fail (LD_PRELOAD) and on a full file system."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Whoever looks at a run while it is written sees a whole moment of it, never damage."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

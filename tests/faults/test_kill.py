@@ -8,8 +8,6 @@ and the campaign (`test_sampled`, `make faults`) kills at every point by number.
 The first test is slow but not marked so, because GitHub's workflow must include it.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -3,8 +3,6 @@
 Played on copies of one lab with real engine processes; judged by the lab's own call log.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A practice with a managed instance leaves it as it was, and says what it has shown."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 Here are some kills; `make rehearsals` plays one in each state that a run can leave.
 """
 
-from __future__ import annotations
-
 import pytest
 from campaigns.faults.host import host_in
 from campaigns.faults.moments import KILL

@@ -1,7 +1,5 @@
 """The fault campaign in small: some of every kind of fault; `make faults` plays them all."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Clocks that jump, tokens that end in the middle, a SAS that is over when it is needed."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -3,8 +3,6 @@
 Two homes and one lab; judged by the lab's own call log.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What the runbooks' pages say can go wrong ends well, or stops with the advice that helps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A lab, a database and a broker for the tests of workers."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack

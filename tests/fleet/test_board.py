@@ -1,7 +1,5 @@
 """The page of all runs shows a fleet: its workers, and who is needed where."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

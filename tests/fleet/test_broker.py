@@ -1,7 +1,5 @@
 """Which brokers a worker accepts, and how it verifies them."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

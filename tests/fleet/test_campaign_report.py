@@ -1,7 +1,5 @@
 """What a campaign's report counts as due, done and missed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from drengine.common.times import typed_ms

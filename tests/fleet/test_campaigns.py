@@ -1,7 +1,5 @@
 """Workers hold the drills of a campaign, until someone stops it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The manual's database roles work, a missing grant is named, and a token needs verified TLS."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A database that went back in time holds its runs; a broker that hangs holds none."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shutil

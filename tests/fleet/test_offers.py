@@ -1,7 +1,5 @@
 """Which runs the workers are offered, and how they share Azure's budget of reads."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

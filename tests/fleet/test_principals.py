@@ -1,7 +1,5 @@
 """People plan and submit as themselves, and workers without a secret act as another principal."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import closing

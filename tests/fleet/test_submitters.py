@@ -1,7 +1,5 @@
 """Who counts as having started a campaign's runs, and how workers sign in to their database."""
 
-from __future__ import annotations
-
 import time
 
 from drengine.engine.trust.approvers import Approver

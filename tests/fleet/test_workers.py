@@ -1,7 +1,5 @@
 """Three workers drive runs to their end, whatever happens to one of them or to the broker."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

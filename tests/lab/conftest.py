@@ -1,7 +1,5 @@
 """A running lab for each test session, and real Azure clients on it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """What clients see of each accident."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import Any
 

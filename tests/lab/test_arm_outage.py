@@ -1,7 +1,5 @@
 """What Resource Manager responds while the estate's region is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The asynchronous Python SDKs, unmodified, with nothing but keyword arguments."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Bad input gets the service's own refusal: never a traceback, a hang, or a changed lab."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """`drengine lab compare` repeats what was recorded, and finds exactly what differs."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What else uses keys of an HSM: found by Resource Graph, and moved to another HSM."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

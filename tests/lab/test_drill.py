@@ -3,8 +3,6 @@
 The first whole drill runs in new interpreters, as it does for a user.
 """
 
-from __future__ import annotations
-
 import html
 import json
 import os

@@ -4,8 +4,6 @@ The lab's HSM is purged. Its backups, the oldest first: one with every key, one 
 protector of an instance was purged, and one that broke off.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

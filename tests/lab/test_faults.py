@@ -1,7 +1,5 @@
 """Faults, as a client meets them: the answer is spoilt the way the rule says."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The lab can show an activation late, drop a deleted HSM's tags and lower a folder's name."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

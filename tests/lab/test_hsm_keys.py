@@ -1,7 +1,5 @@
 """Keys, roles, backups and refusals of the Managed HSM's data plane."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Managed HSMs as Azure resources, and the security domain, by raw requests."""
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import json

@@ -1,7 +1,5 @@
 """The landing zone's network in a running lab, as the operator and the instances meet it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """The built-in landing zone: what its operator may do, and what an estate file may say of that."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

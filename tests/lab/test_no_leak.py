@@ -1,7 +1,5 @@
 """Nothing of the lab reaches beyond this machine."""
 
-from __future__ import annotations
-
 import ast
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Where a lost HSM's name is free, the new HSM gets it, and no protector changes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

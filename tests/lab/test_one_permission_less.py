@@ -4,8 +4,6 @@
 away each one. Without it, only the changes and a sample of the reads are taken away.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

@@ -1,7 +1,5 @@
 """The lab under the other value of each setting that stands for something unknown."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

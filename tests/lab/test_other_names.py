@@ -1,7 +1,5 @@
 """The shipped recovery with other names for all inputs and discoveries, against the lab."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A first try: a small HSM is made, lost and recovered, and nothing of it is left."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The quickest way back, by the lab's clock. `make quickest` measures every option."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Compared are status, member names and JSON types, not values. The recordings lie
 the repository; where they are absent the tests are skipped.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

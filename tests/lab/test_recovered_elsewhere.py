@@ -1,7 +1,5 @@
 """After a recovery elsewhere, instances use the second HSM, and the first one lacks later keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The whole recovery of a Managed HSM with Microsoft's own clients, over real HTTPS."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

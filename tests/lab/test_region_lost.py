@@ -1,7 +1,5 @@
 """The loss of a whole region, with instances in it: what is left is recovered, and the run ends."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 from pathlib import Path

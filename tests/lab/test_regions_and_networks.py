@@ -1,7 +1,5 @@
 """Regions, private endpoints and firewalls, as instances and operators meet them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Groups, containers and HSMs as Resource Manager's documents and recordings show them."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

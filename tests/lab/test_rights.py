@@ -1,7 +1,5 @@
 """What the operator lacks is refused, and told to whoever asks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lab's port as a client meets it: tunnel, TLS, refusals, framing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

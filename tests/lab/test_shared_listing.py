@@ -1,7 +1,5 @@
 """A rebuild lists the tenant twice: early, and once for both its verdict and its inventory."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import Counter

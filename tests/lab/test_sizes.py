@@ -1,7 +1,5 @@
 """The drill and the inventory, in the estate of a bank."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """The status document and the environment of `lab exec`: exactly what was promised."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import urllib.parse

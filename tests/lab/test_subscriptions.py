@@ -1,7 +1,5 @@
 """A lab with several subscriptions, one of them unreadable, and a Resource Graph that lags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The lab is killed, stopped, started twice: what was answered for is there."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What makes the lab's tenant untidy: filtered lists, odd subscriptions, a late activity log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

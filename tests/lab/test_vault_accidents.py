@@ -1,7 +1,5 @@
 """The lab's vaults, as their clients and consumers see them."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import contextmanager
 from typing import Any

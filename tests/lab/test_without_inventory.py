@@ -1,7 +1,5 @@
 """Security domain, quorum and backup are enough to recover an HSM, as in Azure's own procedure."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

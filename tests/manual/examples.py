@@ -1,7 +1,5 @@
 """Read the commands of a page, and type them into a shell as its reader would."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -11,8 +11,6 @@ Only the words are compared, in any order: the length of a path or a time moves 
 with them the order of the words in a table's row.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

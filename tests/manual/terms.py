@@ -1,7 +1,5 @@
 """Count the words that someone who has never seen drengine must learn to read its screens."""
 
-from __future__ import annotations
-
 import re
 
 MOST_TERMS = 12

@@ -1,7 +1,5 @@
 """What the manual takes from the code is current."""
 
-from __future__ import annotations
-
 import runpy
 
 import pytest

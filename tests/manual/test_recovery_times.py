@@ -1,7 +1,5 @@
 """The manual's table of recovery times is the product's forecast, with its defaults."""
 
-from __future__ import annotations
-
 import math
 import re
 from types import SimpleNamespace

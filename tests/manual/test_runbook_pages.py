@@ -1,7 +1,5 @@
 """The first example of each runbook's page starts that runbook, in an estate that has a kit."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Each part of the tutorial, typed into a shell, recovers the databases with nothing lost."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

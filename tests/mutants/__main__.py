@@ -6,8 +6,6 @@ applies counts as not caught: a bug that cannot be planted shows nothing. Before
 few tests run once without one: a test that fails anyway catches nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Canonical bytes are those of the standard library's writer, whatever writes them."""
 
-from __future__ import annotations
-
 import json
 from enum import Enum, IntEnum, StrEnum
 

@@ -1,7 +1,5 @@
 """Properties of the ceremony: any quorum combines, no altered byte gets through."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -1,7 +1,5 @@
 """What `validate` accepts never fails on a type, and a text reaches a command unchanged."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

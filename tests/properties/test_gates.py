@@ -4,8 +4,6 @@
 command that replays it.
 """
 
-from __future__ import annotations
-
 import pytest
 from campaigns.gates.graphs import SHIPPED
 from campaigns.gates.play import SHIPPED_EVERY, play_all

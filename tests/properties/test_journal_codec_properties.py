@@ -1,7 +1,5 @@
 """The codec under every kind of change that a line or a chain can suffer."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Every change to an exported journal is refused; the long form is `make journal-mutations`."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.journal_damage.mutations import MUTATIONS, campaign
 

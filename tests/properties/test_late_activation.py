@@ -1,7 +1,5 @@
 """Resource Manager shows an activation late, and a simulated rebuild continues meanwhile."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

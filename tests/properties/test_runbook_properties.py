@@ -1,7 +1,5 @@
 """Whatever is read, only a `DrError` comes out; what is written comes back; every byte counts."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

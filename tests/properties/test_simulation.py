@@ -3,8 +3,6 @@
 `make simulate` runs many more. A failure prints the line that replays it.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

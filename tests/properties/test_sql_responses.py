@@ -4,8 +4,6 @@ The code comes as the response or as the operation's result. CI plays a seeded s
 `DRENGINE_SQL_CODES=all` plays every request with each of its codes, and a number plays that many.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """The open alarms of a release are neither repeated nor forgotten after an upgrade."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """A closure that an earlier version signed still counts. Never rewrite the sample."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

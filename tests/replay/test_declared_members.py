@@ -1,7 +1,5 @@
 """`FirstRecord` and `PlanSummary` declare every member that a release wrote, or that is written."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json
@@ -46,7 +44,7 @@ steps:
 
 @cache
 def members_of(declared):
-    return get_type_hints(declared, localns={"Json": object})  # a `Json` value has no fixed keys
+    return get_type_hints(declared)
 
 
 def undeclared(value, declared, path="") -> Iterator[str]:

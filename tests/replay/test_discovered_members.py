@@ -1,7 +1,5 @@
 """The plans of every release fit the shapes that discoveries declare now."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import tarfile

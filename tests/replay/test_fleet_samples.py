@@ -3,8 +3,6 @@
 A lab's folder has private keys, so none is stored: `test_resumed` opens one that the release built.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import closing

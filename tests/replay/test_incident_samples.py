@@ -1,7 +1,5 @@
 """A release's incident folder, signed closure and `drengine.lock` still count."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tarfile

@@ -4,8 +4,6 @@
 so the run switched a protector. The gate was approved hours later, and the run was sealed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tarfile

@@ -1,7 +1,5 @@
 """A release's kit with scheduled jobs, and its cancelled rebuild, still open."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tarfile

@@ -4,8 +4,6 @@ Each sample was written in a lab by init, join, people, check, recover and run. 
 `promised.kit_samples` describes those of releases, which include the operator's home.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A colleague with the previous release approves a run that has noted an undelete by hand."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import closing
 from copy import copy

@@ -1,7 +1,5 @@
 """A kit and enrolments of release 0.5.0 keep working, also while some laptops still have it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing

@@ -5,8 +5,6 @@ made (see `promised`). Something more is no breach. Where this fails, the change
 a runbook that somebody has. If users gain from that, name it in `WITHDRAWN`.
 """
 
-from __future__ import annotations
-
 import copy
 import tempfile
 from collections.abc import Iterator

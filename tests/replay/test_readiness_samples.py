@@ -4,8 +4,6 @@ The sample is a kit with an inventory that has a gap, and with two checks. An op
 gap between them. Never rewrite it.
 """
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 from types import SimpleNamespace

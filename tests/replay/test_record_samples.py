@@ -1,7 +1,5 @@
 """A release's test record still verifies, and keeps what people added when it is written again."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import closing

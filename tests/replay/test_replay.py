@@ -5,8 +5,6 @@ heads of its chains. `damaged/` holds a journal with one changed record: it must
 A release adds its folder; none is ever changed or removed.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

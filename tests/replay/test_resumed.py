@@ -4,8 +4,6 @@ The released code comes from this repository's history. It begins a run and stop
 today's code takes lab and run over. A lab has private keys, so these runs can't be stored.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A region's failover or failback that 0.6.0 began goes on, and a bundle that it sealed verifies."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Nothing here needs a lab; its clock lies among the samples, and stands still at their time.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The call of an unverified person that an earlier version signed still counts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from drengine.common.times import DAY_MS

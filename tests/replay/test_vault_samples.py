@@ -1,7 +1,5 @@
 """A release's repairs of vaults still open, verify and continue."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from contextlib import closing

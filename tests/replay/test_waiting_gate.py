@@ -3,8 +3,6 @@
 `test_resumed` approves such gates, and drives their runs to the end.
 """
 
-from __future__ import annotations
-
 from replay.promised.release import PLACE
 from replay.promised.samples import unpack
 from replay.promised.story import GATE

@@ -1,7 +1,5 @@
 """Hold the drill of a runbook with trouble in it; a table shows how each ended."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The bad night, from the screens alone: every database ends up online on a new instance."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Disks and storage follow to another HSM; one that refuses holds up no other, and is told."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import closing, nullcontext

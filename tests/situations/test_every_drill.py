@@ -1,7 +1,5 @@
 """Each runbook that has a drill ends well in it, and CI runs every shipped runbook."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

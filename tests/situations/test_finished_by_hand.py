@@ -1,7 +1,5 @@
 """People finish with `az` what a cancelled run began, and `recover` closes the incident."""
 
-from __future__ import annotations
-
 import json
 import re
 import zipfile

@@ -1,7 +1,5 @@
 """Drills in the built-in landing zone: private, governed, and with only the documented roles."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Old versions of a key go; what still needs them stops that, or brings them back."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

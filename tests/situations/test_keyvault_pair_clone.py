@@ -1,7 +1,5 @@
 """The second vault of a failover group gets the keys of the first; no request is doubled."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

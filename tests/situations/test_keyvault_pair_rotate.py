@@ -1,7 +1,5 @@
 """A key of a new name protects the group; it is made once, and nobody else's is used."""
 
-from __future__ import annotations
-
 import pytest
 from support.vaults import create_key
 

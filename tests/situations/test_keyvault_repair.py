@@ -1,7 +1,5 @@
 """`drengine recover` repairs a Key Vault vault, and changes nothing else in it."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Keys and databases return to the old region; a key that only one HSM has is never lost unseen."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """After a rebuild, mhsm-protect-again makes a company's estate what its inventory says it was."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A deleted HSM comes back with everything on it; what goes wrong meanwhile ends well or stops."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

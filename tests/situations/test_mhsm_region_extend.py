@@ -1,7 +1,5 @@
 """A living HSM gets a second region: asked for once, proved by use, and the rest told to people."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

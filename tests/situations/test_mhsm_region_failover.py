@@ -1,7 +1,5 @@
 """Instances leave a lost region once their key is safe; no data is given up that could be kept."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An HSM with the keys of another backup gets its own back; nothing is replaced twice or unseen."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After a recovery the old standby and the second region protect the serving HSM again."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A living HSM gets a standby that holds its keys; no protector changes, and no half one stays."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

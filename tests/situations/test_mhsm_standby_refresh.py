@@ -1,7 +1,5 @@
 """The standby gets the living HSM's new keys, and is never restored into while it is used."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A standby takes over from a purged HSM after one approval; nothing is created or restored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -3,8 +3,6 @@
 No SQL Server is simulated, so the test writes what their scripts would print.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The commands on the printed emergency card start a recovery on an empty machine."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

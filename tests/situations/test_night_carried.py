@@ -1,7 +1,5 @@
 """Rebuilds in which messages are carried as files, because the kit can't be reached."""
 
-from __future__ import annotations
-
 import pytest
 from support.ceremony_people import AtTerminal, Custodian
 from support.night import PASS, Night

@@ -1,7 +1,5 @@
 """What a rebuild with the offline ceremony costs people, starting from the emergency card."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

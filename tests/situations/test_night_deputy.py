@@ -1,7 +1,5 @@
 """A deputy who has never joined rebuilds the HSM, and an owner admits them afterwards."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A machine that has joined needs no `drengine.yaml`, also after the only owner has left."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

@@ -1,7 +1,5 @@
 """An approver loses their key during a rebuild, and the run follows the owner's changes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """One person who holds every role can't pass a gate of their own run alone."""
 
-from __future__ import annotations
-
 import pytest
 from support.night import ROLES, Night
 

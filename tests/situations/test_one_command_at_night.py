@@ -1,7 +1,5 @@
 """From a loss to verified evidence, with each person at a terminal and in a home of their own."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A company's smoke test decides the verdict of a recovery, if its author says so."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

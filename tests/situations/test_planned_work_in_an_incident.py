@@ -1,7 +1,5 @@
 """A planned failover reserves its group, gives way to an incident, and knows about an open one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

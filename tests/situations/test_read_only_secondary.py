@@ -1,7 +1,5 @@
 """A restore reads a read-only secondary, and the backups of its run go to another container."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

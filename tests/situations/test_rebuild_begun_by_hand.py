@@ -4,8 +4,6 @@ The procedure: https://learn.microsoft.com/azure/key-vault/managed-hsm/disaster-
 `restore-blob` runs offline, so stopping after it leaves Azure as `init-recovery` did.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """A rebuild meets a full subnet, a log that can't follow, and the role of a deleted principal."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import contextmanager

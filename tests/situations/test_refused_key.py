@@ -1,7 +1,5 @@
 """SQL refuses a key that was linked after the loss. People type only what is printed, in az."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A pipeline replaces the HSM: from the check's finding to a recovery under a new name."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """A run with a script's defaults revalidates every kind of SQL database after a late recovery."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

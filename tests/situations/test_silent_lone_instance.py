@@ -1,7 +1,5 @@
 """A lone instance with a vault's key is lost. No recovery precedes the offer of its geo-restore."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """What a late heal and a switch take from databases is back after mhsm-protect-again."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`sqlmi-geo-restore` restores each database once, on another instance, and overwrites none."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """`drengine recover` fails a group over whose primary is lost, if its secondary has its key."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """After a recovery, the lost secondaries are reseeded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

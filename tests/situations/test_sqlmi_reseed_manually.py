@@ -1,7 +1,5 @@
 """If Azure refuses the test of the key, the printed procedure reseeds a group that still exists."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

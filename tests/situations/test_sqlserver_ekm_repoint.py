@@ -3,8 +3,6 @@
 No SQL Server has ever run the scripts, and none is simulated: only what the run does with an output.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

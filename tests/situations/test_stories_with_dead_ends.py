@@ -1,8 +1,6 @@
 """Generated incidents that once ended in a dead end. Their stories are written out, so that a
 change of the generator doesn't alter them."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.estates.incidents.journal import FOLLOW_UP
 from campaigns.estates.incidents.play import Played, play

@@ -1,7 +1,5 @@
 """A rebuild survives the loss of its operators' machines, with nothing but the kit."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Databases that lost their key get it back, unless its loss was meant or is new."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ has changed since their last one. No finding that follows from a date comes with
 `make two-years` checks every four weeks. Otherwise, one team is checked twice in its first year.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """A standby whose tags can't be written takes over all the same."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Everything that uses an HSM's keys is found, and switched to its standby; one that refuses is told."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

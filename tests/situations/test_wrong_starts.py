@@ -1,7 +1,5 @@
 """A wrong start is told by the plan, and refused by a rule's id before anything is changed."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Play the runs of the scan's alarm on readings of a vault, without Azure or a state file."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.common.times import MINUTE_MS

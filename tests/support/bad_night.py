@@ -3,8 +3,6 @@
 SQL then refuses the key on the rebuilt HSM. People do only what the screens say.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

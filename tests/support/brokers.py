@@ -1,7 +1,5 @@
 """Start a real RabbitMQ or Redis for tests: on loopback, in a folder of its own, gone with them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Read the emergency card as a person does: from the first page of the PDF."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

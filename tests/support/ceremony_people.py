@@ -1,7 +1,5 @@
 """Play a custodian or the combiner of `drengine ceremony`, each at a terminal of their own."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """Managed instances in memory, each with an intact chain to one key, until a test breaks it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 

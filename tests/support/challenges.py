@@ -1,7 +1,5 @@
 """The Key Vault SDKs remember each host's tenant, but labs reuse host names in other tenants."""
 
-from __future__ import annotations
-
 import sys
 
 

@@ -1,7 +1,5 @@
 """An estate in a lab with a kit and its people, and one machine that runs commands for it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A small inventory that has every member which `compare_estate` compares."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.common.times import instant_ms

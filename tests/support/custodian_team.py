@@ -1,7 +1,5 @@
 """A team in a lab whose custodians can hold a ceremony on any day, without losing the HSM."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from functools import cached_property

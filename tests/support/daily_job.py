@@ -1,7 +1,5 @@
 """Run the daily check of a `checked_estate` as an identity that has only the job's roles."""
 
-from __future__ import annotations
-
 import re
 import uuid
 from contextlib import closing, contextmanager

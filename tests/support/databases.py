@@ -1,7 +1,5 @@
 """Ask a lab's databases for their rows: the one proof that does not depend on Azure's answers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final

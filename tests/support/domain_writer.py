@@ -4,8 +4,6 @@ It shares no line with `drengine.ceremony`, so that a mistake common to reader a
 writer cannot hide.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import functools

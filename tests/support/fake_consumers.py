@@ -1,7 +1,5 @@
 """The search for consumers in memory, for tests of what asks who uses a key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """A failover group of two managed instances, as the actions for SQL see it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock

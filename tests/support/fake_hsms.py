@@ -1,7 +1,5 @@
 """Lookups of single HSMs for fake clouds that only have lists of them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A subscription for the inventory of an HSM that has no identity and no backups."""
 
-from __future__ import annotations
-
 from drengine.common.gather import Listing
 from drengine.estate.azure_resources import ResourceGroup
 

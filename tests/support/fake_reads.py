@@ -4,8 +4,6 @@ Used by the tests of `drengine.actions` and of `drengine.engine`. Activated, tag
 configured is what a test says; left alone the target is new, and nobody's.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from types import SimpleNamespace

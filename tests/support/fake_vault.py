@@ -1,7 +1,5 @@
 """A Key Vault vault as its run sees it: a reading that a test sets, and the requests it gets."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

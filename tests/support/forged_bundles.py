@@ -4,8 +4,6 @@ A forger may hold the sealing key: `rebuild` makes every
 file anew from changed journals, exactly as drengine would.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Realistic values of the facts that shipped gates show, and the request of each such gate."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find the risks of a gate's real request that a pipe shows, and a terminal of 100x35 doesn't."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

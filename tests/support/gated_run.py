@@ -3,8 +3,6 @@
 Used by the tests of `drengine.engine.trust`, over memory, and of the command line, over SQLite.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64encode
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Text with which a service, a name or a step's output could inject markup into a report."""
 
-from __future__ import annotations
-
 from dataclasses import fields, is_dataclass, replace
 from enum import StrEnum
 

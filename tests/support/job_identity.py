@@ -1,7 +1,5 @@
 """The managed identity of a scheduled job in a lab, whose roles a test sets exactly."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Check a whole chain of lines, as the tests of several suites need it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.common.ids import RunId

@@ -1,7 +1,5 @@
 """Exports of journals as the tests bring them to another host, and look into them."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Every record is also folded, so one that the lifecycle doesn't allow fails where it is written.
 """
 
-from __future__ import annotations
-
 import drengine
 from drengine.common.canonical_json import digest, sha256_hex
 from drengine.common.ids import child_id

@@ -1,7 +1,5 @@
 """A tenant in memory for the guards: HSMs with keys and roles, instances, and other consumers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

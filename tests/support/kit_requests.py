@@ -1,7 +1,5 @@
 """A request that waits for a person in the kit, and the keyboard on which they answer it."""
 
-from __future__ import annotations
-
 import io
 
 from drengine.common.canonical_json import digest

@@ -1,7 +1,5 @@
 """Build a kit in a folder, with people whose keys are in memory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pass the gates and the ceremony of a run in the lab, with the commands that people type."""
 
-from __future__ import annotations
-
 from typing import Any
 
 COMMANDER, OFFICER = ("ada", "incident-commander"), ("ben", "security-officer")

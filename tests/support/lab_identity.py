@@ -1,7 +1,5 @@
 """Add an identity to a running lab that may do only what its roles allow."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Mapping
 from contextlib import closing

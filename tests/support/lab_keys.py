@@ -1,7 +1,5 @@
 """Change a lab's HSMs and instances as their administrators do."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

@@ -4,8 +4,6 @@ An approval is asked again after 30 minutes without a process. With a fast clock
 needs that long to start one.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Start a lab at a fixed time of day, for tests that compare or measure whole screens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from drengine.common.times import DAY_MS, HOUR_MS

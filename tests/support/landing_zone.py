@@ -1,7 +1,5 @@
 """The built-in landing zone, for tests of a new HSM name, which its storage account would refuse."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.lab.spec import EstateSpec

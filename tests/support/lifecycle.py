@@ -1,7 +1,5 @@
 """Give a storage account of a lab a lifecycle rule."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 from support.lab_identity import add_identity

@@ -1,7 +1,5 @@
 """A machine whose time moves only when a test moves it, or when the code under test sleeps."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

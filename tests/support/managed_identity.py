@@ -1,7 +1,5 @@
 """A proxy on loopback that leads to a lab, and is also the endpoint of a managed identity."""
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -1,7 +1,5 @@
 """Compare HTML without depending on how its template is indented."""
 
-from __future__ import annotations
-
 import re
 
 _BLOCK_TAG = re.compile(r" ?(</?(?:div|p|li|dt|dd|tr|th|td)\b[^>]*>) ?")

@@ -3,8 +3,6 @@
 A needle crosses inverted, as hexadecimal: what looks for it would find its own input otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

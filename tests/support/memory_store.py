@@ -4,8 +4,6 @@ It refuses the same things as `engine/journal/sqlite`. Several stores can share 
 in the role of one process, and `crash` simulates the end of that process.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

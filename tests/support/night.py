@@ -1,7 +1,5 @@
 """Play a recovery in a lab, with each person at a terminal and in a home of their own."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

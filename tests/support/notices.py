@@ -1,7 +1,5 @@
 """A reporter that collects notices."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from drengine.cli import output

@@ -1,7 +1,5 @@
 """Open the store that a text names, in any process: a folder, or `URL#SCHEMA`."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

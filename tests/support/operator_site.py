@@ -1,7 +1,5 @@
 """An operator who plans and runs runbooks against a lab, with the command line."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A collector on loopback that takes OTLP over HTTP and decodes it."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

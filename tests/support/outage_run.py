@@ -1,7 +1,5 @@
 """A run whose one change is for one outage, with people who approve while no process runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

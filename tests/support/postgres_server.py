@@ -3,8 +3,6 @@
 Use the fixture `postgres` (see tests/conftest.py), or `running` in a benchmark.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Run Debian's Prometheus, Alertmanager and node exporter on loopback, with a receiver."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

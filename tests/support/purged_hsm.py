@@ -1,7 +1,5 @@
 """The recovery options after the production HSM was purged."""
 
-from __future__ import annotations
-
 from functools import cache
 from unittest.mock import AsyncMock, Mock
 

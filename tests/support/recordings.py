@@ -1,7 +1,5 @@
 """Where recorded traffic of Azure is: beside the checkout. tests/README.md names its sources."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Write the journals of a recovery and its follow-ups, without running them."""
 
-from __future__ import annotations
-
 from drengine.engine.state.records import RecordType as R
 from drengine.engine.state.tasks import TASK_KINDS, task_key
 from drengine.evidence.facts.collect import collect

@@ -1,7 +1,5 @@
 """The journals of two recoveries: a plain one, and one with every fault that it can survive."""
 
-from __future__ import annotations
-
 from drengine.engine.state.records import RecordType as R
 from support.journal_story import GROUPS, error, finding
 

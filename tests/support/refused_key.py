@@ -1,7 +1,5 @@
 """A team with a kit loses its HSM's region, rebuilds the HSM, and SQL refuses the new key."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

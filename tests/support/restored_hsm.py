@@ -1,7 +1,5 @@
 """A production HSM after a restore, and the context of the follow-up run that compares it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Inventories in which the server srv has lost its role, and the acceptance of that."""
 
-from __future__ import annotations
-
 from drengine.estate.access.revocations import Revocation, Standing, list_revoked
 from drengine.estate.differences.records import Kind
 from drengine.estate.hsm.roles import CRYPTO_SERVICE_USER

@@ -1,7 +1,5 @@
 """Run `drengine scan` in a lab."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

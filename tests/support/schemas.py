@@ -1,7 +1,5 @@
 """Validate the output of a command against its published schema."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from jsonschema import Draft202012Validator

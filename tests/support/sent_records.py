@@ -1,7 +1,5 @@
 """The records of a step that has sent a request."""
 
-from __future__ import annotations
-
 from drengine.engine.state.records import RecordType as R
 
 

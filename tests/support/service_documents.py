@@ -5,8 +5,6 @@ source: a recording of Azure/azure-cli, a response in `shared/azure/responses`, 
 Azure/azure-rest-api-specs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compare a screen with its file in `tests/snapshots`. `UPDATE_SNAPSHOTS=1` rewrites the file."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

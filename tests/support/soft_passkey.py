@@ -1,7 +1,5 @@
 """A passkey of the tests' own: what a browser and a device make together, in a few lines."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from base64 import urlsafe_b64encode

@@ -1,7 +1,5 @@
 """A real (openssl) time-stamp authority on the loopback."""
 
-from __future__ import annotations
-
 import http.server
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Build a reading of a tenant from the readings of its key stores."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.present.reading import KeyStoreReading, KeyUser, TenantReading

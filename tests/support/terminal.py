@@ -1,7 +1,5 @@
 """Run a command at a terminal, and answer its questions."""
 
-from __future__ import annotations
-
 import os
 import pty
 from pathlib import Path

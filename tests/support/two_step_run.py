@@ -1,7 +1,5 @@
 """A run of two steps by the real driver: a gate and a change, over ports made for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import contextmanager

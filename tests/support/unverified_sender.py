@@ -1,7 +1,5 @@
 """A kit with approvers, and a person without an operator's key who sends them a request."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Make a key in a Key Vault of a lab, as somebody else would while a run is under way."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A row says what is true. Its store has a second consumer, `NEIGHBOUR`, with the 
 identity of its own, so only a fault of the store or the key affects that.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from itertools import product
 from types import SimpleNamespace

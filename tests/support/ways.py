@@ -4,8 +4,6 @@
 checks that the table is complete, and that no way or runbook gets past it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """A receiver of webhooks."""
 
-from __future__ import annotations
-
 import base64
 import json
 import threading

@@ -1,7 +1,5 @@
 """Type `drengine recover` at a terminal as a team does that has never run `init`."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An approver with a browser of their own, and a passkey in it."""
 
-from __future__ import annotations
-
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.virtual_authenticator import VirtualAuthenticatorOptions
 from selenium.webdriver.support.ui import Select

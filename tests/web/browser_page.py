@@ -1,7 +1,5 @@
 """Read a page that is open in a browser."""
 
-from __future__ import annotations
-
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.support.ui import WebDriverWait

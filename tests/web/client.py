@@ -1,7 +1,5 @@
 """Request pages without a browser or a network."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from urllib.parse import urlencode

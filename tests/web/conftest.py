@@ -1,7 +1,5 @@
 """Fixtures of the page tests: a home that is served, and headless browsers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

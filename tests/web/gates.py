@@ -1,7 +1,5 @@
 """Begin a run whose gate asks people with passkeys."""
 
-from __future__ import annotations
-
 import time
 
 from support.gated_run import GatedRun

@@ -1,7 +1,5 @@
 """Read the text of a page without a browser."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 

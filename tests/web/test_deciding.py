@@ -1,7 +1,5 @@
 """People decide in a browser with a passkey."""
 
-from __future__ import annotations
-
 import json
 import re
 from html import unescape

@@ -1,7 +1,5 @@
 """Every display of an incident gives the same answers, at each wait of a rebuild and after it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

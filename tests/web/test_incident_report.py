@@ -1,7 +1,5 @@
 """A manager opens the report of a rebuild that lost something, on a laptop and on a phone."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The documented ways to the pages from another laptop, as docs/reference/automation.md has them."""
 
-from __future__ import annotations
-
 import getpass
 import http.client
 import os

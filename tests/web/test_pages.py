@@ -1,7 +1,5 @@
 """People follow runs in a browser."""
 
-from __future__ import annotations
-
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Event, Thread
 from typing import ClassVar

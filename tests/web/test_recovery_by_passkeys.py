@@ -1,7 +1,5 @@
 """Four approvers in four browsers follow and decide a whole recovery in the lab."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Who gets an answer, and what a browser may do with it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from threading import Timer

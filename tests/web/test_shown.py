@@ -1,7 +1,5 @@
 """What the pages say, read without a browser."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

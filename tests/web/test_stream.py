@@ -1,7 +1,5 @@
 """A page shows one moment of a recovery and its follow-up run, although it reads them in turn."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The pages say what the journal says, and nothing is decided on them by accident."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 

@@ -1,7 +1,5 @@
 """Someone holds a drill on its page, and decides in place of the simulated approvers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import contextmanager

@@ -4,8 +4,6 @@
 of the undelete covers no repair: the step changes nothing, and stops the run for a triage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ The fact `lost-access` and child runs read the output `access`. With the input `
 `planned-repairs` has all further changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Send approved repairs in batches, in the same way for an HSM and for a vault."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Describe the repairs that a triage is about to send, with the dates of what they change."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

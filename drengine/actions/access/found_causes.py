@@ -4,8 +4,6 @@ Only causes that the configuration shows count. A reason code outlasts its repai
 validation is too slow to repeat throughout a wait.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from drengine.common.azure_ids import is_same_id

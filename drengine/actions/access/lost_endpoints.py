@@ -1,7 +1,5 @@
 """Compare the private endpoints and DNS records that a triage may create again with Azure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -4,8 +4,6 @@ The role Reader is enough there, and the vault's firewall doesn't apply. No reco
 responses, so a failure or a surprise leaves a key unread. Public and deleted keys aren't shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Decide which local roles the operator lacks for the repairs of a diagnosis. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import reduce

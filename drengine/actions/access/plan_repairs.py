@@ -1,7 +1,5 @@
 """Turn a diagnosis into what a triage stores, and its gate signs. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, cast

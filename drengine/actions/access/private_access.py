@@ -4,8 +4,6 @@ The deletion has disconnected its private endpoints. Without an inventory, the H
 show whether it had any, nor whether an instance counts as a trusted service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

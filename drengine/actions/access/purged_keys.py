@@ -1,7 +1,5 @@
 """Remember which keys a run has found purged. Only a role that it holds briefly can read that."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

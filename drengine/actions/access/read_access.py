@@ -6,13 +6,11 @@
 No `AzureError` is raised: a read that fails is returned with its reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.actions.access.read_hsm import read_keys, read_roles
 from drengine.actions.access.read_network import read_endpoint_faults
@@ -45,7 +43,7 @@ from drengine.estate.consumers.kinds import (
 from drengine.estate.inventory import Inventory
 from drengine.estate.stopped_consumers import is_stopped
 
-AwaitsReseeding: TypeAlias = Callable[[str, str], bool]
+type AwaitsReseeding = Callable[[str, str], bool]
 """Whether a database is a lost secondary, by its instance's id and its own name."""
 
 _AT_ONCE: Final = 16

@@ -1,7 +1,5 @@
 """Read key versions and role assignments for the diagnosis. A failed read is returned as unread."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Find the recorded private endpoints and DNS records that an HSM has lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

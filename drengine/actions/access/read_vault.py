@@ -6,8 +6,6 @@
 No `AzureError` is raised: a read that fails is returned with its reason. No secret is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

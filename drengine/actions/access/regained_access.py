@@ -1,7 +1,5 @@
 """Warn a triage's approvers of repairs that also give access to a consumer which is left out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from drengine.common.azure_ids import is_among

@@ -1,7 +1,5 @@
 """Find the access that was revoked on purpose, and that a recovered HSM has again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.actions.action import StepContext

@@ -4,8 +4,6 @@ The name of such an assignment marks it as temporary, so no other assignment is 
 Source: PUT and DELETE {scope}/providers/Microsoft.Authorization/roleAssignments/{name}.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Find the private endpoints that no longer connect to a vault, and how to repair each."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final

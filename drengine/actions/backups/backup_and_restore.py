@@ -9,8 +9,6 @@ restores were accepted seconds after a backup. So the restore is sent after a ba
 than 25 minutes. If it is refused, it is sent again when that backup is 30 minutes old.
 """
 
-from __future__ import annotations
-
 import re
 from abc import abstractmethod
 from collections.abc import Sequence

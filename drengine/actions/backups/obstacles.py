@@ -4,11 +4,9 @@ Nothing is written. Only a certain obstacle counts: what the operator can't read
 because the HSM's identity may still read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.backups.survival import is_encrypted_by
@@ -30,8 +28,6 @@ from drengine.estate.azure_resources import StorageAccount
 from drengine.estate.backup_folders import UNLISTED, account_of, copy_command
 from drengine.estate.backup_shapes import PlannedBackup
 from drengine.runbook.types.runbook import RunClass
-
-T = TypeVar("T")
 
 _READ_SECONDS: Final = 10.0
 _READ_BLOBS: Final = "Microsoft.Storage/storageAccounts/blobServices/containers/blobs/read"
@@ -164,7 +160,7 @@ async def _require_writing_sas(ctx: StepContext) -> None:
     )
 
 
-async def _read_or_none(read: Awaitable[T]) -> T | None:
+async def _read_or_none[T](read: Awaitable[T]) -> T | None:
     """Return the result of a read; None if it fails, or would delay the recovery."""
     with suppress(AzureError, TimeoutError):
         async with read_timeout(_READ_SECONDS):

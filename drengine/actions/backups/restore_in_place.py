@@ -4,8 +4,6 @@ The run didn't create this HSM, so no tag shows that it may be changed. Instead,
 after seeing what the HSM would lose. Its current content is backed up first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Find out whether an HSM's backups could still be read after the HSM or its region is lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final

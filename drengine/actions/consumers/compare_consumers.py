@@ -1,7 +1,5 @@
 """Check after a recovery which consumers have their key from the production HSM."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 A plan needs them to decide which ones a run switches, and a result must account for all of them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass

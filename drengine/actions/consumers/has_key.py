@@ -9,8 +9,6 @@ and accepted switches.
 Reading never raises `AzureError`: if something can't be read, the key's state is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence

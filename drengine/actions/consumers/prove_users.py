@@ -4,8 +4,6 @@ A plan that has an inventory doesn't wait for this search. So a run searches twi
 people can still act on what the plan missed, and at its end, for the verdict.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

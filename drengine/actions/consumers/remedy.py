@@ -1,7 +1,5 @@
 """Say what would give a consumer its key: by why it lacks the key, or by why its switch failed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final, NamedTuple

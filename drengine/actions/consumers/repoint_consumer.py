@@ -3,8 +3,6 @@
 The target HSM has the same key as the lost one, so it can unwrap what that key has wrapped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import Any, Final

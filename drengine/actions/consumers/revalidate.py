@@ -6,8 +6,6 @@ inaccessible although its key is back. The runs for an HSM and for a vault share
 Source: POST {server or database}/encryptionProtector/current/revalidate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

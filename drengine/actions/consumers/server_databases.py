@@ -1,7 +1,5 @@
 """Judge the databases of a SQL Database server after a loss, by the rules for managed instances."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.actions.action import StepContext

@@ -1,7 +1,5 @@
 """Word the manual tasks of the SQL Servers on machines that the kit names."""
 
-from __future__ import annotations
-
 from drengine.actions.access.approved import list_requests, stored_outputs, stored_repairs
 from drengine.actions.action import StepContext
 from drengine.common.shell import command

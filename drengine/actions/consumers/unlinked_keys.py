@@ -5,8 +5,6 @@ The database backups from its time still do. A link that a standby's refresh mad
 useless if the standby no longer has the version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Find, for the daily check, the consumers that lack their key today."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -4,8 +4,6 @@ A new version alone changes nothing for an instance without automatic rotation.
 Source: "Rotate the Transparent data encryption (TDE) protector".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

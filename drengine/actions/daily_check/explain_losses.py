@@ -1,7 +1,5 @@
 """Find, for the daily check, what each loss in its inventory means, and how to undo it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Report the instances that depend on a geo-restore, and what an earlier one has left twice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict
 

@@ -1,7 +1,5 @@
 """Report, for the daily check, what has broken the chain from a managed instance to its key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from drengine.actions.access.read_access import describe_instance, read_access, with_validations

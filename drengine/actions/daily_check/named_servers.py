@@ -1,7 +1,5 @@
 """Check, for the daily check, the keys and roles of the SQL Servers that `drengine.yaml` names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.sqlserver.listed_keys import find_key_problem

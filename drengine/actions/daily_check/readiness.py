@@ -4,8 +4,6 @@ A check that finds a problem still succeeds: each finding is a warning, and the 
 end. A finding that would stop a recovery, or that stops databases now, has the fact `STOPS`.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Awaitable, Iterable, Iterator

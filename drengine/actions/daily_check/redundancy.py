@@ -1,7 +1,5 @@
 """Report a second region that doesn't serve, stopped replication, and a lost backup identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.estate.complete_inventory import is_kept

@@ -1,7 +1,5 @@
 """Read whether a standby has the key versions in use, for the daily check and `ready --standby`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

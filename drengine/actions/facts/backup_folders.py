@@ -1,7 +1,5 @@
 """Read the backup that a plan restores, and the target's pre-restore backup."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext

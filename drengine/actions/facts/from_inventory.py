@@ -1,7 +1,5 @@
 """Read the parts of a plan's inventory that decisions are based on."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.actions.action import FactSpec, StepContext

@@ -1,7 +1,5 @@
 """Show the main inputs of a plan, and the instances that it switches."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import FactSpec, StepContext

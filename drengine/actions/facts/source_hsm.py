@@ -1,7 +1,5 @@
 """Read whether the lost HSM exists, was replaced, or has other regions."""
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from drengine.actions.action import FactSpec, StepContext

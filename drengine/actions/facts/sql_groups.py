@@ -1,7 +1,5 @@
 """Read the roles, protectors and keys of the managed instances that a step works on."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final, cast
 

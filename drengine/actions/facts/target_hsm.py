@@ -1,7 +1,5 @@
 """Read the name, place, keys and security domain of the target HSM."""
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from drengine.actions.action import FactSpec, StepContext

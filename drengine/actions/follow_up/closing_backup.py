@@ -4,8 +4,6 @@ Both are the actions of the daily check, applied to the run's target. Neither ma
 ending as recovered: if one fails or takes too long, it becomes the run's first manual task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `RESOURCE_TYPES` describes each resource type of the azurerm provider. Nothing here reads Azure.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -4,14 +4,12 @@ The instructions use no `removed` block: without `destroy = false` such a block 
 resource, and it takes no instance keys.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, ReadAction, StepContext, Verified
 from drengine.actions.follow_up.code_changes import (
@@ -54,8 +52,6 @@ from drengine.estate.inventory import Inventory
 from drengine.runbook.types.catalogue import ActionSpec, Needs, Parameter, Repeat
 from drengine.runbook.types.findings import BRIEF, ok, warn
 from drengine.runbook.types.runbook import task_id
-
-T = TypeVar("T")
 
 _RULE: Final = "hand-back"
 _MAX_BYTES: Final = 256 * 1024 * 1024
@@ -217,7 +213,7 @@ class _EstateReader:
         returned = await find_unaccepted_roles(self.ctx, roles)
         return CurrentEstate(self.hsm, keys, roles, protectors, groups, documents, unread, returned)
 
-    async def _read_or_default(self, kind: str, read: Awaitable[T], default: T) -> T:
+    async def _read_or_default[T](self, kind: str, read: Awaitable[T], default: T) -> T:
         """Await a read. After an `AzureError`, note it in `unread[kind]` and return `default`."""
         try:
             return await read

@@ -4,8 +4,6 @@ At the start, the comparison plans the changes that the run or people will make.
 shows whether the estate is as safe as it was before the loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace

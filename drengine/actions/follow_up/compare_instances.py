@@ -1,7 +1,5 @@
 """Check the managed instances after a recovery: their protectors, groups and databases."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Give each difference what all runs of its incident have learned, from the follow-up's plan."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The open tasks are the step's output. `status` and the report show them at their end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

@@ -10,8 +10,6 @@ The old endpoint is deleted only under the old name, or if it is disconnected an
 full. A lock on the endpoint or the HSM can prevent that; the manual task then has the commands.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence

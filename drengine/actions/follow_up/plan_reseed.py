@@ -4,8 +4,6 @@ A copy is a database on a group's secondary instance, and a lost copy is one tha
 To reseed a group is to drop these and create the group again. A `Pair` describes one group.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Plan which of its source's identities and diagnostic settings a new HSM gets."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.actions.action import DiscoverySpec, FactSpec, StepContext

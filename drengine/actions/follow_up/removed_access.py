@@ -3,8 +3,6 @@
 Consumers are searched for in each comparison, so also just before a request is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

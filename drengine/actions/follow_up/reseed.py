@@ -11,8 +11,6 @@ sends the harmless requests that are still missing. So a deletion has the same g
 steps its plan has, and however long ago they ran.
 """
 
-from __future__ import annotations
-
 import json
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ becomes a manual task. So does a resource for which the operator lacks a permiss
 permissions are optional.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Final, Literal, cast

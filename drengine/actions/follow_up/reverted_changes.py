@@ -6,8 +6,6 @@ administrator who was removed or a key that was disabled, and it lacks what was 
 it removes and which versions it disables. It never deletes or enables a key.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Find out whether the region that a recovery declared lost is still down."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from drengine.actions.action import PastRun, StepContext

@@ -1,7 +1,5 @@
 """Word the fact about an HSM on which somebody else has begun a rebuild."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.gate_wording.phrases import bullets, format_time

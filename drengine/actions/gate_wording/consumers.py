@@ -1,7 +1,5 @@
 """Word the facts about SQL managed instances, failover groups and other consumers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import groupby, zip_longest

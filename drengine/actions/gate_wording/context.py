@@ -1,7 +1,5 @@
 """Word the context of a request: what the plan and the run say about the gate."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -4,18 +4,16 @@ A wording is a function that yields the sentences for a fact. The annotation of 
 is the fact's shape. If it has a parameter `principals`, it gets the request's `Principals`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
 from types import UnionType
-from typing import Any, Final, TypeAlias, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from drengine.actions.gate_wording.principals import Principals
 from drengine.engine.state.records import is_excerpt
 
-Wording: TypeAlias = Callable[..., Iterable[str]]
+type Wording = Callable[..., Iterable[str]]
 
 OTHER_FORM: Final = (LookupError, TypeError, ValueError, AttributeError)
 """What a wording raises if another version has written its fact in another form."""
@@ -54,7 +52,7 @@ def shape_of(wording: Wording) -> Any:
 @cache
 def _annotations_of(declared: Any) -> dict[str, Any]:
     """Return the types of a function's parameters, or of a shape's members."""
-    return get_type_hints(declared, localns={"Json": object})  # a `Json` value has no fixed keys
+    return get_type_hints(declared)
 
 
 def list_undeclared(label: str, part: Any, shape: Any) -> Iterator[str]:

@@ -1,7 +1,5 @@
 """Put a request's facts, context and findings in the order in which an approver reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Decide which passed checks of an earlier release's gate say what the run creates or replaces."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

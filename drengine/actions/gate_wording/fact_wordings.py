@@ -1,7 +1,5 @@
 """List the wording of each fact that a shipped gate shows. `describe_fact` applies one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turn the findings of rules into sentences, and into warnings with their cause."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 

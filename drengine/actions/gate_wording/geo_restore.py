@@ -1,7 +1,5 @@
 """Word a geo-restore: what it creates, what it loses, and what waiting could keep."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.gate_wording.phrases import format_time, join_names

@@ -1,7 +1,5 @@
 """Word the facts about an HSM, its security domain, its roles and its regions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from drengine.actions.gate_wording.phrases import (

@@ -1,7 +1,5 @@
 """Word the facts about the retirement and the rotation of keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.gate_wording.phrases import bullets, describe_gaps, join_names, name_many

@@ -1,7 +1,5 @@
 """Find what a gate's request says that its last request didn't, so that it can begin with that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Word the top of an approval: which one it is, why it is asked, the deadline and the backup."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Format the lists, times and states that many facts have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ An id is always shown in full, and each name says what kind of name it is. So a 
 someone has called `operator` is never mistaken for the operator.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

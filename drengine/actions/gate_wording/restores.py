@@ -1,7 +1,5 @@
 """Word the facts about a backup, a standby, and the keys that a restore removes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from drengine.actions.gate_wording.phrases import (

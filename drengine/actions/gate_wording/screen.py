@@ -1,18 +1,14 @@
 """Define the record from which the terminal and the browser render an approval."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Final, Literal, TypeAlias, get_args
+from typing import Final, Literal, get_args
 
 from drengine.common.cautions import Cause, Caution
 
-Sign: TypeAlias = Literal["+", "-", "~"]
-Label: TypeAlias = Literal[
-    "New", "Why", "Deadline", "Backup", "Target", "Domain", "Blob", "Checked"
-]
-LABELS: Final[tuple[Label, ...]] = get_args(Label)
+type Sign = Literal["+", "-", "~"]
+type Label = Literal["New", "Why", "Deadline", "Backup", "Target", "Domain", "Blob", "Checked"]
+LABELS: Final[tuple[Label, ...]] = get_args(Label.__value__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +44,7 @@ class ListedChange:
     short: str = ""
 
 
-ScreenPart: TypeAlias = LabelledText | ListedChange | Caution | Cause | str
+type ScreenPart = LabelledText | ListedChange | Caution | Cause | str
 """A `str` is a line among the facts. A `Cause` says that the other parts state its warnings."""
 
 

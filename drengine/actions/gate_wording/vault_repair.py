@@ -1,7 +1,5 @@
 """Word the repairs of a Key Vault vault."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ What would make it fail is refused here, before anyone creates a billed instance
 Source: "Restore a database from a backup in Azure SQL Managed Instance", geo-restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Wait for the target of a geo-restore, and give it its role, its keys and its TDE protector."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import (

@@ -1,7 +1,5 @@
 """Collect what is known of a geo-restore's source. No read of it has to succeed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Final
 

@@ -3,8 +3,6 @@
 No request goes to the source, and none replaces or drops a database.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.actions.action import (

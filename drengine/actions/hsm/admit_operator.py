@@ -1,7 +1,5 @@
 """Let this machine through the firewall of a new HSM whose source's IP rules aren't known."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -7,8 +7,6 @@ The upload is skipped if the HSM confirms it, and so is the restore if the backu
 Another backup replaces the keys only if no consumer was switched, and no key is lost by that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

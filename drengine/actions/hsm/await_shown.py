@@ -1,7 +1,5 @@
 """Wait until Resource Manager shows a change of the target HSM, while other steps continue."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import ReadAction, StepContext, Verified

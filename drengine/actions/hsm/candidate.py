@@ -14,8 +14,6 @@ inventory, leaves consumers that are already switched as they are, and assigns t
 It enables purge protection only after the keys are verified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Create the target HSM, and check whether it may have the name of the lost HSM."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any, Final

@@ -5,8 +5,6 @@ replaces every key of the target. So the keys that only the target has are found
 and those that only the source has after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final

@@ -7,8 +7,6 @@ The facts at the end show a gate's approvers who gains a role. They read only th
 inventory, so an outage can't keep a gate from asking.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

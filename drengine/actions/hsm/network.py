@@ -4,8 +4,6 @@ Usually the target was created with them. If it was created with other rules, it
 a private endpoint that instances need is missing. Rules that the inventory lacks are not sent.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

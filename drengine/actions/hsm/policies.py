@@ -4,8 +4,6 @@ Azure names the assignments that deny a request, and not what they want instead.
 checked twice, with one setting changed: an assignment that no longer denies requires that setting.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final

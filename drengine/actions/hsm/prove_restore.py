@@ -4,8 +4,6 @@ The proofs read and use the keys, and change nothing. Their evidence is kept in 
 shown in the report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from secrets import token_bytes

@@ -1,7 +1,5 @@
 """Switch purge protection on for the target HSM, which can't be undone."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import Absent, Busy, Present, ProbeResult, StepContext, Verified

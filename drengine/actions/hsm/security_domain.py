@@ -4,8 +4,6 @@ The engine only handles an exchange certificate and a blob that the target HSM c
 never sees a share, a custodian's key or the plain domain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from importlib import import_module

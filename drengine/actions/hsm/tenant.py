@@ -4,8 +4,6 @@ Both requests name a tenant, and drengine takes it from the sign-in. With Azure 
 Manager also accepts a token of the managing tenant, but SQL can't use an HSM of that tenant.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import StepContext

@@ -3,8 +3,6 @@
 Nothing here removes anything: not even a rollback deletes an HSM that existed before the run.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -6,8 +6,6 @@ the newest enabled version of each key, and for the versions that databases need
 a million other versions, so of those only the public parts are compared.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final

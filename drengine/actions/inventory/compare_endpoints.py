@@ -1,7 +1,5 @@
 """Compare the private endpoints and DNS records that an HSM is to have with those in Azure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

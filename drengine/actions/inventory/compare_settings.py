@@ -4,15 +4,13 @@ These are its diagnostic settings, Azure role assignments, locks, tags, identiti
 Every id is built from the target's own, so an inventory can't name another scope.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.inventory.read_settings import own_documents
@@ -29,8 +27,6 @@ from drengine.estate.differences.fixes import attach_identities
 from drengine.estate.hsm.settings import REGIONAL_DESTINATIONS, AzureRole, DiagnosticSetting, Lock
 from drengine.estate.hsm.tags import choose_tags
 from drengine.estate.recovery.missing_resources import Change, Next
-
-T = TypeVar("T", DiagnosticSetting, AzureRole, Lock)
 
 _DESTINATIONS: Final = {
     "workspaceId": ("--workspace", "Microsoft.OperationalInsights/workspaces/sharedKeys/action"),
@@ -120,7 +116,7 @@ async def lock_changes(ctx: StepContext) -> list[Change]:
     return [replace(change, next=Next.PEOPLE, commands=(create,), why=why)]
 
 
-async def _compare_recorded(
+async def _compare_recorded[T: (DiagnosticSetting, AzureRole, Lock)](
     ctx: StepContext,
     kind: type[T],
     compare: Callable[[StepContext, _Target, T, Sequence[T]], Awaitable[Change]],
@@ -150,7 +146,9 @@ async def _compare_recorded(
     return list(changes.values())
 
 
-def _split_by_region(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
+def _split_by_region[T: (DiagnosticSetting, AzureRole, Lock)](
+    ctx: StepContext, hsm: _Target, recorded: T
+) -> list[T]:
     """Return `[recorded]`, or the parts of a diagnostic setting whose HSM changes region.
 
     Destinations that are tied to the old region are separated from those that work anywhere.
@@ -162,7 +160,9 @@ def _split_by_region(ctx: StepContext, hsm: _Target, recorded: T) -> list[T]:
     return recorded.split_for(hsm.region)
 
 
-async def _read_target(ctx: StepContext, kind: type[T]) -> tuple[_Target, list[T], str]:
+async def _read_target[T: (DiagnosticSetting, AzureRole, Lock)](
+    ctx: StepContext, kind: type[T]
+) -> tuple[_Target, list[T], str]:
     """Return (the target, its own resources of a kind, why they can't be read or else "").
 
     If the target isn't found, it has no resources, and its id is built from the run's inputs.

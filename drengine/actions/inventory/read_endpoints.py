@@ -1,7 +1,5 @@
 """Read the private endpoints of an HSM, with the DNS records that point to them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

@@ -4,11 +4,9 @@ After the loss of a region, its identities can't be read, and the list of identi
 inventory records them. A read that fails is no finding: the daily job may lack the permission.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.azure.ports import Subscription
 from drengine.common.azure_ids import group_of, part_of_id
@@ -19,8 +17,6 @@ from drengine.estate.azure_resources import ManagedIdentity
 from drengine.estate.backup_folders import recorded_container
 from drengine.estate.differences.failover_needs import surviving_resources
 from drengine.estate.inventory import IdentityEntry, Inventory, LocationsEntry, objects_in
-
-T = TypeVar("T")
 
 _READ_IDENTITIES: Final = "Microsoft.ManagedIdentity/userAssignedIdentities/read"
 
@@ -111,7 +107,7 @@ class _IdentityReader:
             self.is_complete = False
         return listing.entries
 
-    async def _try(self, read: Awaitable[T], otherwise: T) -> T:
+    async def _try[T](self, read: Awaitable[T], otherwise: T) -> T:
         try:
             return await read
         except AzureError:

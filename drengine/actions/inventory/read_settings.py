@@ -4,8 +4,6 @@ These are the HSM's diagnostic settings, Azure role assignments, locks and own s
 account, and the backup retention of managed databases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, cast

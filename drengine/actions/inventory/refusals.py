@@ -4,8 +4,6 @@
 not sent at all: the comparisons make it a manual task, with the same commands.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace

@@ -4,8 +4,6 @@ It contains no secret, only public keys and canaries: random bytes that an HSM k
 with their SHA-256.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,10 +1,8 @@
 """Ask an HSM or a primary instance that a run has written off whether it responds."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from http import HTTPStatus
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import PRIMARY
@@ -25,7 +23,7 @@ ASK_SECONDS: Final = 10.0
 LAST_READ_SECONDS: Final = (5.0, FULL_SECONDS)
 """How long the two tries before a forced failover wait. Two full ones would only delay it."""
 
-_InstanceRead: TypeAlias = Callable[[str], Awaitable[object]]
+type _InstanceRead = Callable[[str], Awaitable[object]]
 _REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 

@@ -1,7 +1,5 @@
 """Read SQL Managed Instances: their names, their roles in a failover group, and their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The inventory, the plan, guards, readiness and the verdict all use this search. 
 never an error: it is returned as a gap (an unchecked scope), and the caller decides what it means.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """List the key version that each consumer of an HSM is encrypted under. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A source is read by its id: it may use another key store, or be in no inventory 
 restored database, nothing is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 

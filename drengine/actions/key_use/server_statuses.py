@@ -1,7 +1,5 @@
 """Read the SQL databases outside managed instances, for the one count of a run's databases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.azure.ports import Cloud

@@ -1,7 +1,5 @@
 """Describe how to give a managed instance its key, if a run skipped it because it was stopped."""
 
-from __future__ import annotations
-
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
 from drengine.actions.lookup.target import kid_on

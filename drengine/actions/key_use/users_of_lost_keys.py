@@ -8,8 +8,6 @@ A stranded consumer is one that a recovery has left on a predecessor of the HSM.
 HSM's own address misses it, although the HSM may have the only copy of its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

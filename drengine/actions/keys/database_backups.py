@@ -6,8 +6,6 @@ which finds no link, reads the tags instead. Tags are part of the HSM's backups,
 `judge_backup` decides whether one backup needs one key version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ disabled a version. An instance's protector proves nothing: a database's log can
 A SQL Database server names no cause, so its outages are never unrelated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

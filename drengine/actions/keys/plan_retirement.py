@@ -1,7 +1,5 @@
 """Plan the retirement of key versions, and read what still uses them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

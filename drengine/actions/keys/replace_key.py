@@ -1,7 +1,5 @@
 """Replace a compromised key: create a new version, and make it the protector of every instance."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import replace
 from typing import Final

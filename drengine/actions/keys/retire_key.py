@@ -6,8 +6,6 @@ deletion can be undone, and is undone if a database loses its key meanwhile.
 A compromised key is also retired on the HSM's standbys, which hold the same key material.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Read the size and the last write of the backups among which a plan chooses."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ The facts then describe the same moment and cannot contradict each other. `RunCo
 which responses a later check may reuse.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any, Final, cast

@@ -1,7 +1,5 @@
 """Read how far somebody else has rebuilt an HSM, and who administers it. Nothing is changed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from http import HTTPStatus

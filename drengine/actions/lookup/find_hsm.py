@@ -1,7 +1,5 @@
 """Find out whether an HSM exists, and whether it responds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -4,8 +4,6 @@ Azure doesn't document what an update does to the properties that it leaves out.
 recorded with the intent of each update, and compared when its result is read back.
 """
 
-from __future__ import annotations
-
 import json
 from abc import abstractmethod
 from collections.abc import Collection, Mapping

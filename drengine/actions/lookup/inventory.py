@@ -1,7 +1,5 @@
 """Read the inventory against which a recovery is verified."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -165,7 +163,7 @@ def parse_inventory(data: bytes, path: str) -> Inventory:
             f"{path}: the inventory is damaged: {error}",
             hint="Take another copy of it: a new one can be made only while the HSM is alive.",
         ) from None
-    except (KeyError, TypeError, RecursionError):
+    except KeyError, TypeError, RecursionError:
         pass
     raise InputFileError(
         f"{path}: this is not an inventory ({INVENTORY_SCHEMA})",

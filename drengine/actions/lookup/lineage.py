@@ -5,8 +5,6 @@ material, as the keys linked on a consumer show. A run takes a pre-restore backu
 target before it restores into it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -258,5 +256,5 @@ def earlier_inventory(ctx: StepContext, reference: Mapping[str, Any] | None) -> 
     """Return the stored inventory that `reference` names; empty if None, damaged or missing."""
     try:
         return read_inventory(ctx.objects, reference) if reference else {}
-    except (InputFileError, JournalDamaged):
+    except InputFileError, JournalDamaged:
         return {}

@@ -4,8 +4,6 @@ The facts use only what the plan has frozen. They are the same on every machine,
 copying a file voids no approval.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final

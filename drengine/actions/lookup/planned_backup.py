@@ -1,7 +1,5 @@
 """Read the backup that a plan restores, for steps whose plan may have none."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from drengine.actions.shapes.plan import restored_backup

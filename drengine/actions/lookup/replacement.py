@@ -1,7 +1,5 @@
 """Read whether the HSM under a recorded name is still the one that was recorded."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -3,8 +3,6 @@
 If the plan doesn't know a value, the command has a placeholder in capitals for a person to fill in.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

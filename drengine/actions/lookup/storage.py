@@ -3,14 +3,12 @@
 A SAS token's rights and times are read, but its signature is never shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from shlex import quote
 from string import ascii_letters
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from drengine.actions.action import FactSpec, StepContext
@@ -59,7 +57,6 @@ _LAST_MS = 253_402_300_799_999  # 9999-12-31T23:59:59.999Z
 _LETTERS = frozenset(ascii_letters)
 """The characters kept of a SAS's rights and resources: a journal record can't hold every text."""
 
-T = TypeVar("T")
 
 _RECOVERY_MS: Final = 3_600_000
 """How long a SAS must still be valid when it is checked."""
@@ -336,7 +333,7 @@ def listing_facts(blobs: Sequence[BlobItem]) -> BackupListing:
     }
 
 
-async def try_read(read: Awaitable[T]) -> tuple[T | None, str]:
+async def try_read[T](read: Awaitable[T]) -> tuple[T | None, str]:
     """Await a read. Return its result and "", or None and the message of its `AzureError`.
 
     A person who may create an HSM need not be allowed to read the resources around it. And a read

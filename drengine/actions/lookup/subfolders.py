@@ -1,7 +1,5 @@
 """Find backups that were copied into a subfolder, from which an HSM can't restore them."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace

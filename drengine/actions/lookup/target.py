@@ -3,8 +3,6 @@
 The target's tags name the run that created it and the host that may change it now.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

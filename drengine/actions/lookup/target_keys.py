@@ -5,8 +5,6 @@ log backups and older backups. A version that cannot be used is left out, unless
 it now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -4,8 +4,6 @@ After a recovery, `region_changes` checks whether an HSM that was in two regions
 and chooses the second region if it isn't.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Check a lost primary and its secondary once more, right before their failover is sent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, assert_never

@@ -1,7 +1,5 @@
 """Find the failover groups whose primary is in a lost region, as their secondaries report them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import replace

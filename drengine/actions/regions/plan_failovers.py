@@ -1,7 +1,5 @@
 """Find the failover groups that a person has chosen for a planned failover."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

@@ -5,8 +5,6 @@ planned if both instances are in sync, or the primary responds. Otherwise it is 
 unreplicated writes are lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

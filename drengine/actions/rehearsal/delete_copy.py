@@ -9,8 +9,6 @@ that this run created the HSM. A tag proves nothing by itself: anyone can copy i
 was lost in the meantime, a person decides whether the copy is removed at all.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

@@ -5,8 +5,6 @@ Before the first change, the instance must be tagged and empty. After that, it m
 practice's databases and keys. The tag is no longer required then, because a late heal drops it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

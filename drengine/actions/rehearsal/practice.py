@@ -5,8 +5,6 @@ The run has two HSMs of its own: the practice HSM is its source, and it recovers
 `TryUpdate` tries the kinds of update that a recovery sends.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The switch between the two is that of a real recovery. Each change here is a fun
 the next request from what the instance has now, so a run can continue from any point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

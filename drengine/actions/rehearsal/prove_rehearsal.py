@@ -4,8 +4,6 @@ The source is in production: it is read, and asked to wrap a few bytes with each
 rate. Nothing in it changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -5,8 +5,6 @@ open them. The journal gets the certificates and the restore blob. No action her
 security domain as a parameter, so the keys open only the domain of their own run's practice HSM.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tempfile
@@ -17,6 +15,7 @@ from drengine.actions.action import Action, StepContext, Verified
 from drengine.actions.task_outputs import task_outputs
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import StepFailed
+from drengine.common.files import is_present
 from drengine.common.shell import command
 from drengine.engine.state.tasks import ManualTask
 from drengine.estate.recovery.practice_steps import (
@@ -112,7 +111,7 @@ class DeleteCustodians(Action):
 
     async def verify(self, ctx: StepContext) -> Verified:
         """Check that the keys are gone. Those on another machine become a manual task."""
-        if _key_folder(ctx).exists():
+        if is_present(_key_folder(ctx)):
             return Verified((block(_RULE, "the keys could not be deleted", self.manual(ctx)),))
         place = ctx.first_outputs(CREATE_CUSTODIANS).get("place", ctx.commands.place)
         if place == ctx.commands.place:

@@ -1,7 +1,5 @@
 """List all rules by id."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 That includes SQL Servers with an EKM provider. SQL Managed Instances are checked in `sql`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Define a rule: a pure function from observed facts to findings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, Protocol

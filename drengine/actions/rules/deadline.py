@@ -1,7 +1,5 @@
 """Find the auto-heal deadline of a plan, so that its gates and its status show the same time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any, Final

@@ -16,8 +16,6 @@ the log can catch up. After a new loss, it waits 90 minutes. A time that a perso
 shortens the wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto

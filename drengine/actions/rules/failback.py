@@ -3,8 +3,6 @@
 Both can restore a backup into an HSM that already has keys, and a restore replaces all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final

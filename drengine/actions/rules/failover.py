@@ -1,7 +1,5 @@
 """Check failover groups: before and after a failover or a reseed, and for earlier failovers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Check the target of a geo-restore, and tell its approvers what may make it fail."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import DOCS, Rule, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Check the lost HSM, the target, the security domain, the backup, and who keeps access."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import (

@@ -3,8 +3,6 @@
 These rules never block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Name each cause that a triage has found, with its remedy, and refuse a triage that can't help."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of

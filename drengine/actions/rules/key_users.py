@@ -3,8 +3,6 @@
 A consumer blocks the step. A scope that could not be checked only warns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Name the assumption behind every switch of SQL after a loss, before anyone commits to it."""
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from drengine.actions.rules.contract import SQL_KEYS, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Tell the approvers of a lost primary's failover what isn't proved, and what stays down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Report what a recovery leaves to people: pipelines to pause, and what no run can restore."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import Rule, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Show how a new or recovered HSM will be reached: its firewall and its private endpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

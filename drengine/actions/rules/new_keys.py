@@ -1,7 +1,5 @@
 """Check that a rotation doesn't replace a key with a weaker one unnoticed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Check where the target is created: group, region, geography, and its access to storage."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from shlex import quote
 from typing import Final

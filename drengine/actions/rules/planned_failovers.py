@@ -1,7 +1,5 @@
 """Read what a plan says about its failovers out of a lost region, whichever release wrote it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from drengine.actions.rules.contract import RuleContext

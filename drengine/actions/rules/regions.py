@@ -1,7 +1,5 @@
 """Check whether an HSM can be extended to a second region."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

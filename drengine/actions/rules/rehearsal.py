@@ -1,7 +1,5 @@
 """Check that a rehearsal has its own HSM and groups, and leaves nothing in Azure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

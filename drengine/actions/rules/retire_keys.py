@@ -1,7 +1,5 @@
 """Check whether versions of a key may be retired: unlinked, disabled and deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

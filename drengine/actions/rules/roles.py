@@ -1,7 +1,5 @@
 """Check who may administer a restored HSM and use its keys, and what overrides a role."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import BACKUPS, Rule, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Check SQL instances and failover groups before their protectors change."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 

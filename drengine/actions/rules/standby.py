@@ -1,7 +1,5 @@
 """Check a standby HSM: its region, its refreshes, and whether it can take over."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import BACKUPS, DOCS, RECOVERY, Rule, RuleContext, rule_of

@@ -5,8 +5,6 @@ candidate that somebody else created. The source is never the target, but the ne
 source's name once that name is free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

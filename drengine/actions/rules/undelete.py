@@ -1,7 +1,5 @@
 """Check whether a soft-deleted HSM can be recovered, and whether its recovery has succeeded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Refuse a vault's repair that can't help, and name the causes that stay with people."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.rules.contract import SQL_KEYS, Rule, RuleContext, rule_of

@@ -1,7 +1,5 @@
 """Check a pair of Key Vault vaults before their keys are copied or changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

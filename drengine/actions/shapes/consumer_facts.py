@@ -1,7 +1,5 @@
 """Declare the facts that gates show about managed instances and other consumers."""
 
-from __future__ import annotations
-
 from typing import Final, NotRequired, TypedDict
 
 from drengine.actions.shapes.groups import MissingPartner

@@ -1,7 +1,5 @@
 """Declare the consumers of a plan other than managed instances: `consumers.of`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 

@@ -1,7 +1,5 @@
 """The result of the discovery `region.declared`."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 

@@ -1,7 +1,5 @@
 """Declare the facts that the gates of a follow-up run show."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

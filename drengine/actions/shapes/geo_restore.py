@@ -1,10 +1,8 @@
 """The plan of a geo-restore, and what its gate shows."""
 
-from __future__ import annotations
+from typing import Literal, TypedDict
 
-from typing import Literal, TypeAlias, TypedDict
-
-SourceState: TypeAlias = Literal["responds", "silent", "gone", "unread"]
+SourceState = Literal["responds", "silent", "gone", "unread"]
 
 
 class DatabaseRestore(TypedDict):

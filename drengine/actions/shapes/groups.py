@@ -1,7 +1,5 @@
 """Declare the managed instances of a plan: `sqlmi.groups`, `sqlmi.stopped` and failovers."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

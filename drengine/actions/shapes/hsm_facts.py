@@ -1,7 +1,5 @@
 """Declare the facts that gates show about an HSM, its security domain and its roles."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from drengine.actions.shapes.placement import EarlierRestore

@@ -1,7 +1,5 @@
 """Declare the facts that gates show about the retirement and the rotation of keys."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

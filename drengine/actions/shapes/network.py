@@ -1,7 +1,5 @@
 """Declare the firewall and the private endpoints that a plan gives an HSM: `hsm.network`."""
 
-from __future__ import annotations
-
 from typing import Final, NotRequired, TypedDict
 
 from drengine.estate.inventory import EndpointEntry

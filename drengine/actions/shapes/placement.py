@@ -1,7 +1,5 @@
 """Declare what a plan knows of its target HSM, whether that is new, adopted, deleted or old."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from drengine.actions.shapes.groups import PlannedFailover

@@ -1,7 +1,5 @@
 """Give the frozen results of a plan's discoveries their types."""
 
-from __future__ import annotations
-
 from typing import TypedDict, cast
 
 from drengine.actions.shapes.consumers import PlannedConsumers

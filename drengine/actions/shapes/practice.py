@@ -1,7 +1,5 @@
 """Declare the disposable managed instance of a practice: `practice.instance`."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from drengine.actions.shapes.groups import PlannedGroup

@@ -1,7 +1,5 @@
 """Declare what a follow-up run plans: `recovery.inspect` and `estate.changes`."""
 
-from __future__ import annotations
-
 from typing import Literal, NotRequired, TypedDict
 
 from drengine.engine.state.notes import FoundLoss

@@ -1,7 +1,5 @@
 """Declare the facts that gates show about a lost region, and about a second one."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 

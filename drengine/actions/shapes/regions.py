@@ -1,7 +1,5 @@
 """Declare what a plan knows of regions: `region.lost` and `hsm.second_region`."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 from drengine.actions.shapes.groups import PlannedGroup, RegionFailover

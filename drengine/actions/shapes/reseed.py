@@ -1,7 +1,5 @@
 """Declare the failover groups that a follow-up run reseeds: `sqlmi.reseed`."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 

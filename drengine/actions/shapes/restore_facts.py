@@ -1,7 +1,5 @@
 """Declare the facts that gates show about a backup, and about what its restore removes."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

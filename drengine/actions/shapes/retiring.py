@@ -1,7 +1,5 @@
 """Declare the key versions that a plan retires: `key.retiring`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 

@@ -1,7 +1,5 @@
 """Declare the standby HSM of a plan: `hsm.standby` and `standby.old`."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

@@ -1,7 +1,5 @@
 """Declare the facts that gates show about a standby HSM."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 

@@ -1,7 +1,5 @@
 """Declare the plan and the gate's fact of a vault's repair."""
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 from drengine.actions.shapes.consumer_facts import AccessRepair

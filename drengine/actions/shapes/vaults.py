@@ -1,7 +1,5 @@
 """Declare the two Key Vault vaults of a failover group: `keyvault.pair`."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from drengine.actions.shapes.groups import FailoverGroupName, PlannedDatabase

@@ -1,7 +1,5 @@
 """Check failover groups before a planned failover, and after any. Nothing is changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial

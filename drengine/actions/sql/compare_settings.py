@@ -11,8 +11,6 @@ Source: "Rotate the Transparent data encryption (TDE) protector". In a failover 
 must have the primary's key under the same URI, and an instance follows the key's newest version.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

@@ -5,8 +5,6 @@ break their replication link, and then they must be seeded again. If a revalidat
 looks for the cause (`revalidation_failures`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import partial

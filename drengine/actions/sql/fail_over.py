@@ -4,8 +4,6 @@ The group's role in that region decides. It is read there, because the other reg
 or may report an outdated role.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Read the instances of failover groups, and judge whether a planned failover is safe."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

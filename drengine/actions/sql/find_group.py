@@ -1,7 +1,5 @@
 """Find the failover group that a person has named, in whichever subscription it is."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -8,8 +8,6 @@ This history also shows which member was the primary of a group that is gone, an
 must fail a group back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping, Sequence

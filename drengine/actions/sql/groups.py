@@ -4,8 +4,6 @@ The plan finds them with `discover_groups`. A plan with an inventory doesn't wai
 the whole tenant, so the run searches again with `FindLateGroups`, and switches those instances too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ People approve that first reading, so removing its causes doesn't void their app
 input `repair`, only managed instances are read.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """Find out whether a run needs SQL to accept a key that is linked only after the loss."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import FactSpec, StepContext

@@ -4,8 +4,6 @@ A database with a cached key goes down minutes after its instance has lost acces
 the cause after the auto-heal window, it stays down until it is revalidated, however long one waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final

@@ -3,8 +3,6 @@
 A key must be linked before it can protect a database. Linking changes no protector.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

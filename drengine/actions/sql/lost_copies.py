@@ -5,8 +5,6 @@ primary. A wrong drop would destroy the only copy, so every condition must be pr
 read or wasn't recorded counts as not met. The plan checks them, and each drop does so again.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace

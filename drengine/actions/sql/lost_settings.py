@@ -4,8 +4,6 @@ Azure removes settings and restore history from databases that lacked their key 
 auto-heal window. Source: "Azure SQL Transparent Data Encryption with customer-managed key".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple

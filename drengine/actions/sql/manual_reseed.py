@@ -4,8 +4,6 @@ It has every check of a run. Where Azure has refused a read, the check uses anot
 file and not a task's command, so that nobody pastes the deletions together with their checks.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace

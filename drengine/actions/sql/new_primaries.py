@@ -1,12 +1,10 @@
 """Check the instances that have replaced lost primaries: what didn't arrive, and their key."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import compress
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.actions.action import StepContext
 from drengine.actions.key_use.instances import short_name
@@ -41,7 +39,7 @@ _RULE: Final = "new-primary"
 _SEEDING: Final = "Creating"
 
 
-Moved: TypeAlias = tuple[RegionFailover, Mapping[str, str]]
+type Moved = tuple[RegionFailover, Mapping[str, str]]
 """A group that has failed over, and the status of each database on its new primary."""
 
 

@@ -1,7 +1,5 @@
 """Find the databases that were restoring or offline before a loss, which no step waits for."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 

@@ -5,8 +5,6 @@ the secondary has as well. Roles are read before each change, since they can swa
 Old keys are never deleted: logs and older backups still need them.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ The expected databases come from the plan and the inventory, because Azure no lo
 database that is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Read what is true now of an instance that has refused a new HSM's key, for its ways out."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.actions.action import StepContext

@@ -4,8 +4,6 @@ Whether the secondary's copies can still heal follows from the activity log and 
 requests. Whether Azure would create the group again follows from the settings of both instances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

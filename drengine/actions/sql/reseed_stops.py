@@ -4,8 +4,6 @@ A step that stops and a manual task both follow `choose_way_out`. Neither prints
 deletes a group or drops a database: those are only in the manual procedure, after its checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final

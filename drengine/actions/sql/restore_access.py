@@ -8,8 +8,6 @@ The triage's main step sends the repairs. Later steps wait for people, each for 
 that one consumer's problem doesn't delay the others.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ Such a backup records its key under the old address. Azure is assumed to find th
 thumbprint, which only a restore shows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final

@@ -7,8 +7,6 @@ is a second chance that needs a permission of its own, so its failure never fail
 Source: POST {mi}/encryptionProtector/current/revalidate, and the page "Azure permissions".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Find out why a revalidation failed: by what is read, because SQL's code is only a hint."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final

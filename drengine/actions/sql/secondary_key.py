@@ -1,7 +1,5 @@
 """Read whether a lost primary's secondary can use its TDE protector."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from urllib.parse import urlsplit
 

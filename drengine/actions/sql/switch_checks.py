@@ -9,8 +9,6 @@ used is reported, and blocks nothing.
 - A failed read is reported, and blocks nothing: an instance's region may not respond.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast

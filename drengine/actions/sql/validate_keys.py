@@ -6,8 +6,6 @@ A what-if and a tabletop never do. A switch validates the new key first: an erro
 role or the network stops it, and no result within five minutes is a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 The two instances of a failover group may have linked the keys of two vaults, and each uses one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from drengine.actions.lookup.storage import try_read

@@ -1,7 +1,5 @@
 """Decide whether an HSM can provide a key that is listed for a SQL Server instance."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

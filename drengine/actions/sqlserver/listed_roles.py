@@ -1,7 +1,5 @@
 """Find the listed keys on which a named SQL Server has no role that allows their use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The run connects to no SQL Server. It writes the T-SQL scripts that people run o
 with an EKM provider, and checks the output that they submit.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final

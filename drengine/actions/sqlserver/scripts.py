@@ -12,8 +12,6 @@ can share a credential. The script needs that only if the logins shared the old 
 old ones. If SQL Server refuses, the transaction is rolled back.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Read the list of SQL Server instances that get their keys from an HSM through an EKM provider."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterator, Sequence

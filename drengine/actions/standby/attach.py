@@ -5,8 +5,6 @@ version that the production HSM lacks. Here the production HSM is the run's sour
 is its target.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The restore itself is that of a refresh. The lost HSM can't be read, so the stan
 the inventory, and with the keys that it had before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final

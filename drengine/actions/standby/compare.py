@@ -3,8 +3,6 @@
 Here the production HSM is the run's target, and the lost HSM is its source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The tags (`estate/hsm/standby`) say whose standby it is, how old its keys are, a
 are set when it gets new keys, and before the first consumer is switched to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -8,8 +8,6 @@ A catch-up does the same with the last backup of a lost HSM. It compares with th
 of the HSM, and accepts the mark of a takeover that switched nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final

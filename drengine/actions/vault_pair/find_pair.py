@@ -4,8 +4,6 @@ Each instance takes its protector from the vault in its own region. Both vaults 
 keys, so that either instance can open the databases.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

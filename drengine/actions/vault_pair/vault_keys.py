@@ -1,7 +1,5 @@
 """Give both vaults of a pair the same keys, and let the instances use them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.actions.action import (

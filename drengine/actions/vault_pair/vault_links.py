@@ -4,8 +4,6 @@ Each instance has the keys of both vaults linked, and takes its protector from t
 region. While that vault is down, SQL uses the linked key of the other one.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil
 from typing import Any, Final

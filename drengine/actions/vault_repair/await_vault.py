@@ -1,7 +1,5 @@
 """Wait until people have repaired what a vault's run can't, and revalidate SQL Database servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final

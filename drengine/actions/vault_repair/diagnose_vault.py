@@ -3,8 +3,6 @@
 People approve that first reading, so removing its causes doesn't void their approval.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final

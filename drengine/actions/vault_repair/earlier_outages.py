@@ -4,8 +4,6 @@ A deleted vault no longer shows its roles. So only the activity log of SQL can p
 deletion doesn't explain an outage, and that the access may have been revoked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.actions.access.read_vault import search_vaults

@@ -1,7 +1,5 @@
 """Turn the diagnosis of a vault into the requests that its gate shows. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import cast
 

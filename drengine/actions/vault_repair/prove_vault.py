@@ -1,7 +1,5 @@
 """Count the consumers of a repaired vault that have their key, and say what the run restored."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ A cause that the gate didn't show may be an intended revocation, so the gate the
 only people can repair is left to the later steps, so that it delays no other consumer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, cast

@@ -3,8 +3,6 @@
 A Contributor could take any access policy unnoticed, so the grant is printed for an administrator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """List the manual tasks that a vault's repair leaves. None restores what the run has left out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import reduce

@@ -4,8 +4,6 @@ Dates and chains are not checked: custodians' certificates are self-signed and o
 and only identify a key.
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
@@ -42,7 +40,7 @@ def load_certificate(data: bytes) -> x509.Certificate:
         with _without_warnings():
             certificates = certificates_in(data)
             certificate = last_of_chain(certificates)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         certificates = []
         certificate = None
     if not certificates:
@@ -54,7 +52,7 @@ def load_certificate(data: bytes) -> x509.Certificate:
     try:
         # The library parses the key lazily. Refuse a broken key here, not where it is used.
         certificate.public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise CeremonyError("its public key cannot be read") from None
     return certificate
 
@@ -64,7 +62,7 @@ def subject_of(certificate: x509.Certificate) -> str:
     try:
         with _without_warnings():
             subject = certificate.subject.rfc4514_string()
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return "(unreadable)"
     return "".join(char if char.isprintable() else "?" for char in subject[:_MAX_SUBJECT])
 

@@ -5,8 +5,6 @@ of a restore blob, is encrypted with RSA-OAEP-256 for the holder of one certific
 passes in where random bytes come from; only the seed inside OAEP is the library's.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable

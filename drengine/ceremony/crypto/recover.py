@@ -4,8 +4,6 @@ The restore blob contains the same parts, encrypted for the new HSM's exchange k
 opened only in short-lived processes; see `ceremony/workers`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 

@@ -5,10 +5,8 @@ authentication tag covers the header. The checks need no private key. Whether th
 right can only be seen when a quorum of shares is combined.
 """
 
-from __future__ import annotations
-
 import hashlib
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
@@ -44,7 +42,7 @@ def require_combiner_key(request: CeremonyRequest) -> RSAPublicKey:
     """Return the combiner's one-time public key; refuse it unless it is RSA-3072 or larger."""
     try:
         key = load_der_public_key(request.combiner_key)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, RSAPublicKey) or key.key_size < MIN_COMBINER_BITS:
         raise InputFileError(
@@ -222,10 +220,9 @@ def enrolled_thumbprint(request: CeremonyRequest, name: str) -> str:
     return ""
 
 
-_Stated = TypeVar("_Stated", "Contribution", "Attestation")
-
-
-def find_duplicate(contribution: _Stated, others: Iterable[_Stated]) -> tuple[_Stated, str] | None:
+def find_duplicate[Stated: (Contribution, Attestation)](
+    contribution: Stated, others: Iterable[Stated]
+) -> tuple[Stated, str] | None:
     """Find a contribution, or its attestation, among `others` that comes from the same custodian.
 
     Return that contribution and a phrase that names what the two have in common: certificate, name

@@ -5,8 +5,6 @@ contains the values of all polynomials at one x. A value can be 256, so each 16-
 nine bits for the value and seven for x: `(x << 9) | value`, little endian.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import TYPE_CHECKING, Final

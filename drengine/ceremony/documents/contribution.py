@@ -4,8 +4,6 @@ A contribution is a sealed share with a statement about how it was made. An atte
 same without the share, so that everyone may see it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -240,7 +238,7 @@ def is_signed_by(key: bytes, signature: bytes, covered: bytes) -> bool:
     """Return whether `signature` is a valid Ed25519 signature by `key` over `covered`."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, covered)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

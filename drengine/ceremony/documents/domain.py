@@ -5,8 +5,6 @@ a quorum has opened it. Shapes and lengths are checked completely, so that any l
 about a key or an authentication tag.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

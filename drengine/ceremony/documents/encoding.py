@@ -4,8 +4,6 @@ Only one spelling of each value is accepted, so that two readers cannot see diff
 the same bytes. Size and nesting are limited before anything is parsed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

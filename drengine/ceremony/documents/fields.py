@@ -4,13 +4,11 @@ Digests and signatures cover a message's canonical JSON. A file may have any lay
 transcript must be canonical, because the next line has the digest of its bytes.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -19,8 +17,6 @@ from drengine.common.base64_text import encode_base64url
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import CeremonyError, InputFileError
 from drengine.common.text import utf8_bytes
-
-_T = TypeVar("_T")
 
 MAX_TEXT: Final = 240
 _HexDigest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
@@ -39,15 +35,15 @@ _LAST_MS: Final = 253_402_300_799_999
 CLASSES: Final = ("drill", "incident")
 
 
-def read_canonical(
+def read_canonical[T](
     data: bytes,
     kind: str,
-    read: Callable[[Fields], _T],
+    read: Callable[[Fields], T],
     *,
     max_bytes: int,
     max_brackets: int = 128,
     any_layout: bool = False,
-) -> _T:
+) -> T:
     """Parse a message of the type `kind`; `read` must read every one of its members.
 
     What editors, terminals and mail programs add is ignored: a byte-order mark, UTF-16 and blank
@@ -74,15 +70,15 @@ def read_canonical(
     return read_object({name: message[name] for name in message if name != "type"}, "it", read)
 
 
-def read_document(
+def read_document[T](
     data: bytes,
     kind: str,
-    read: Callable[[Fields], _T],
+    read: Callable[[Fields], T],
     *,
     what: str,
     max_bytes: int,
     hint: str = "",
-) -> _T:
+) -> T:
     """Parse a message from a file, which an editor may have saved in another layout.
 
     Raises:
@@ -94,7 +90,7 @@ def read_document(
         raise InputFileError(f"reading {what}: {error.message}", hint=hint) from None
 
 
-def read_object(value: object, where: str, read: Callable[[Fields], _T], inside: str = "") -> _T:
+def read_object[T](value: object, where: str, read: Callable[[Fields], T], inside: str = "") -> T:
     """Read a JSON object with `read`, and refuse it if a member is missing or wasn't read.
 
     Error messages call the object `where`, and prefix the names of its members with `inside`.
@@ -130,7 +126,7 @@ class Fields:
     def _quote_name(self, name: str) -> str:
         return f"'{self._inside}{name}'"
 
-    def typed(self, name: str, kind: type[_T], expected: str) -> _T:
+    def typed[T](self, name: str, kind: type[T], expected: str) -> T:
         """Return a member as the type `kind`; `expected` describes that type in the error."""
         try:
             return msgspec.convert(self.raw(name), kind)
@@ -202,13 +198,13 @@ class Fields:
                 f"{self._quote_name(name)} is not the text that drengine writes there"
             )
 
-    def nested(self, name: str, read: Callable[[Fields], _T]) -> _T:
+    def nested[T](self, name: str, read: Callable[[Fields], T]) -> T:
         """Parse a member that is an object with `read`; refuse members that `read` didn't read."""
         return read_object(self.raw(name), self._quote_name(name), read, f"{self._inside}{name}.")
 
-    def objects(
-        self, name: str, read: Callable[[Fields], _T], *, least: int, most: int
-    ) -> list[_T]:
+    def objects[T](
+        self, name: str, read: Callable[[Fields], T], *, least: int, most: int
+    ) -> list[T]:
         """Parse a list of `least` to `most` objects, each with `read`; refuse unknown members."""
         raw_objects = self._list(name, least, most)
         return [

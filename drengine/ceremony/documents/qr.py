@@ -4,8 +4,6 @@ The code contains the message's bytes unchanged. Codes are read with a scanner o
 commands take the text on standard input. No other module imports `segno`.
 """
 
-from __future__ import annotations
-
 import io
 from typing import Final
 

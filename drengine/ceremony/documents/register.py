@@ -5,8 +5,6 @@ that signature, neither of the two entries is valid: a date is only the writer's
 cannot decide between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise

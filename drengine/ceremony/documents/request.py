@@ -5,8 +5,6 @@ combiner reads the request code aloud, which is 96 bits of the request's digest,
 type what they hear. Typing it shows that they compared it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final

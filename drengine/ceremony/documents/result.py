@@ -1,7 +1,5 @@
 """Pack a restore blob and its transcript into one file. Neither is secret."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from drengine.ceremony.documents.encoding import load_json, text
@@ -37,7 +35,7 @@ def parse_result(data: bytes) -> CeremonyResult:
         blob, transcript = (
             decode_base64(text(document[key], key)) for key in CeremonyResult._fields
         )
-    except (KeyError, ValueError, CeremonyError):
+    except KeyError, ValueError, CeremonyError:
         hint = "Ask the combiner for the file again."
         raise CeremonyError("the ceremony's result is damaged", hint=hint) from None
     return CeremonyResult(blob, transcript)

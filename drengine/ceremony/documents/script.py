@@ -4,8 +4,6 @@ The steps around the delivery come from the runbook, so that the paper and the e
 same steps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

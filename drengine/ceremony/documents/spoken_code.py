@@ -4,8 +4,6 @@
 checks of a ceremony.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence

@@ -5,8 +5,6 @@ The azurerm provider stores the text that the HSM sent, unchanged, in the attrib
 A state also has other secrets: only domains, addresses and ids leave this module, also in errors.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter
@@ -72,7 +70,7 @@ def embedded_domains(data: bytes) -> list[EmbeddedDomain]:
             *_domains_in_resources(document),
             *_domains_in_outputs(_find_outputs(document), ()),
         ]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         is_text = _HIDDEN_OUTPUT.search(utf8_bytes(data))
         problem = "it has <sensitive> in place of a value" if is_text else "it is not complete JSON"
         raise DomainError(
@@ -215,7 +213,7 @@ def managed_resources(data: bytes) -> list[ManagedResource]:
             raise InputFileError("the state has no resources", hint=hint)
         azure_resources = (_to_azure_resource(*resource) for resource in resources)
         return [resource for resource in azure_resources if resource is not None]
-    except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
+    except ValueError, RecursionError, LookupError, TypeError, AttributeError:
         raise InputFileError("it is not a complete state in JSON", hint=_SAVE_AGAIN_HINT) from None
 
 

@@ -5,8 +5,6 @@ end: the hash of the last entry is therefore read aloud, written on paper and ke
 journal.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -153,7 +151,7 @@ def _parse_transcript(data: bytes) -> Transcript:
     try:
         # The line breaks between entries are the only white space that is allowed.
         flat = canonical(json.loads(data))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise CeremonyError("it is not JSON, or holds what no transcript holds") from None
     transcript = Transcript()
 

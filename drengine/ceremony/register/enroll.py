@@ -3,8 +3,6 @@
 Only the child process, `ceremony/workers/enroll`, opens a key.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Check the custodians of a new security domain, and the domain that the HSM returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING, Final
@@ -152,7 +150,7 @@ def certificates_in(bundle: bytes) -> list[bytes]:
     """Return each certificate of a bundle as PEM; refuse a bundle that is empty or damaged."""
     try:
         certificates = certificate_formats.certificates_in(bundle)
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         certificates = []
     if not certificates:
         raise InputFileError("the custodians' file is not a bundle of certificates in PEM")

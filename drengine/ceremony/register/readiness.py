@@ -4,8 +4,6 @@ A custodian is ready if the enrolled signing key has signed a recent proof of po
 with two shares is one custodian.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -4,8 +4,6 @@ What the register would not accept is refused before it is written and, where po
 key is made for it.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import replace

@@ -4,8 +4,6 @@ The keys are opened in `ceremony/workers/combine_keys`, never in this process. T
 that they met in one process; in a full ceremony they do not.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 

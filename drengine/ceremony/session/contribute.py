@@ -4,8 +4,6 @@ Everything that can be checked without a key is checked before `ceremony/workers
 opens one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ custodian is refused until the first is dropped, so that no one can replace or l
 custodian unnoticed.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ a socket; see `ceremony/session/socket`. An error in one message never ends the 
 the one-time key would be lost with it.
 """
 
-from __future__ import annotations
-
 import secrets
 import signal
 import socket

@@ -4,8 +4,6 @@ Folder and socket belong to one user, and both ends check that: anyone else who 
 there could replace the socket or the request. Nothing secret crosses the socket.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -135,7 +133,7 @@ def ask_session(
         raise _unknown_state_error(folder, error) from None
     try:
         return read_result(response)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise CeremonyError(
             f"the session in {folder} broke off", hint=_SESSION_ENDED_HINT
         ) from None

@@ -4,8 +4,6 @@ Verification shows who stated what. It cannot show that the people in the room r
 transcript says.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -126,7 +124,7 @@ def verify_transcript(
         raise
     except DrError as error:
         raise _verification_error(error.message) from None
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         raise _verification_error("an entry lacks what its kind must have") from None
     return verified
 

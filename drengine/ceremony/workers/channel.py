@@ -7,8 +7,6 @@ of sockets and passes one end to its parent. No secret is sent earlier.
 Windows can neither fork nor keep a user's processes apart, so standard input and output are used.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Test one custodian's key file as soon as it is named, in a process of its own."""
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 from drengine.ceremony.crypto.jwe import SoftwareKey

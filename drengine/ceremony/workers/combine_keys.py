@@ -4,8 +4,6 @@ This is the only process in which the keys of several custodians meet.
 `ceremony/session/combine` starts it for one request.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import asdict, replace

@@ -5,8 +5,6 @@ only private key that it sees. If a share does not fit but the others are a quor
 created from them, and the response names that share's custodian.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import dataclass, field

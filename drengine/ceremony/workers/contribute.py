@@ -4,8 +4,6 @@
 combiner's one-time key.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

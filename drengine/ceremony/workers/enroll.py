@@ -4,8 +4,6 @@
 share. New keys leave the process encrypted with their passphrase.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hmac
 import os

@@ -4,8 +4,6 @@ Python cannot wipe memory, so a secret is gone only when its process ends. Until
 hypervisor's snapshot and hibernation can still read it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import os

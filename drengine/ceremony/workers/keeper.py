@@ -4,8 +4,6 @@ The key is never written to a disk. Each attempt to combine runs in a new proces
 `ceremony/workers/combine_shares`, so that an error cannot end this one and lose the key.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

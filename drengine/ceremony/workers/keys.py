@@ -4,8 +4,6 @@ A key file is opened in short-lived processes only, and no message may contain a
 or a passphrase.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

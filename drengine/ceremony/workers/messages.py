@@ -4,8 +4,6 @@ A request contains the paths of key files, never their content. It may contain p
 which no `repr` shows.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, fields, replace

@@ -8,8 +8,6 @@ A key process first protects its memory, and then starts a copy of itself. Only 
 secrets, over new sockets, so nothing that another program opened earlier shows them.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -97,7 +95,7 @@ def ask_child(
     ask = _ask_by_pipes if IS_WINDOWS else _ask_by_socket
     try:
         response, status = ask(start, request, child_environment(with_token=with_token), doing)
-    except (TimeoutError, subprocess.TimeoutExpired):
+    except TimeoutError, subprocess.TimeoutExpired:
         problem = f"did not answer within {CHILD_SECONDS} seconds and was ended"
         raise no_response_error(doing, problem) from None
     ended_ns = time.perf_counter_ns()  # the same clock in all processes; CLOCK_MONOTONIC on Linux
@@ -105,7 +103,7 @@ def ask_child(
         raise no_response_error(doing, how_it_ended(status))
     try:
         return read_result(response), ended_ns
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise no_response_error(doing, "broke off in the middle of its answer") from None
 
 

@@ -4,8 +4,6 @@ A token's private key never leaves it, but the share that it opens passes throug
 No other module imports `pkcs11`, which is an optional dependency.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import os
@@ -207,11 +205,11 @@ def _public_key_of(pkcs11: Any, key: Any) -> RSAPublicKey | None:
     """Return the public half of a token's private key; None if it is not a valid RSA key."""
     try:
         modulus = int.from_bytes(key[pkcs11.Attribute.MODULUS], "big")
-    except (pkcs11.PKCS11Error, AttributeError):
+    except pkcs11.PKCS11Error, AttributeError:
         return None
     try:
         exponent = key[pkcs11.Attribute.PUBLIC_EXPONENT]
-    except (pkcs11.PKCS11Error, AttributeError):
+    except pkcs11.PKCS11Error, AttributeError:
         exponent = _USUAL_EXPONENT  # a private key need not carry it
     try:
         return RSAPublicNumbers(int.from_bytes(exponent, "big"), modulus).public_key()
@@ -235,7 +233,7 @@ def _facts_of(pkcs11: Any, key: Any, token: Any) -> HolderFacts:
 def _read_yes_no(pkcs11: Any, key: Any, attribute: Any) -> str:
     try:
         return "yes" if key[attribute] else "no"
-    except (pkcs11.PKCS11Error, AttributeError):
+    except pkcs11.PKCS11Error, AttributeError:
         return "unknown"
 
 

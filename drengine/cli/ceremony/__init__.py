@@ -1,7 +1,5 @@
 """Define the `ceremony` command group, which loads each command only when it is called."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, ClassVar, Final
 

@@ -4,8 +4,6 @@ The blob comes from an open ceremony, or from key files that are all on this mac
 ceremony is written only if it matches the ceremony's request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -279,7 +277,7 @@ def _pop_verified_blob(response: dict[str, Any], session: Path) -> bytes:
         claimed_sha256 = str(response["blob_sha256"])
     except InputFileError as error:
         raise _wrong_response_error(error.message) from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise _wrong_response_error("the answer holds no blob") from None
     if inspected.sha256 != claimed_sha256:
         raise _wrong_response_error(

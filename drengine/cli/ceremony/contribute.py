@@ -3,8 +3,6 @@
 Passphrases are read here, but only a separate process opens a key.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

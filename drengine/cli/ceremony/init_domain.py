@@ -4,8 +4,6 @@ The HSM's response is the only copy of the domain, so it is written to disk befo
 is done.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Ask for what a custodian's key file needs: consent to open permissions, and its passphrase."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

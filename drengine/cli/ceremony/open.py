@@ -5,8 +5,6 @@ keeps its terminal until the ceremony ends, because the one-time key exists only
 commands that control the ceremony talk to it from another terminal.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Check whether a recovery would succeed today, or only whether a quorum can be reached."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path

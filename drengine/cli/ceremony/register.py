@@ -1,7 +1,5 @@
 """Enroll custodians and check their keys: `ceremony enroll`, `check` and `challenge`."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import asdict, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Find the ceremony that is waiting, and whether this person is a custodian or the combiner."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 

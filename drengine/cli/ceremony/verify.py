@@ -3,8 +3,6 @@
 The commands are `ceremony inspect`, `status`, `verify`, `attach` and `keep`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Define `drengine check`. Its tasks are imported when needed, so that a probe loads little."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

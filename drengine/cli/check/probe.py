@@ -1,7 +1,5 @@
 """Print the result of `drengine check --probe`, and why `--if-due` runs no check."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Write and sign the recovery plan: `drengine recovery-plan`."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Run the options of `drengine scan` that are for jobs: the alarm, its test and its schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Show the progress and the result of `drengine scan`, and write its page."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager

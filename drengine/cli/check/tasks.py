@@ -1,7 +1,5 @@
 """Run the daily check, accept its findings, and set up and test its scheduled jobs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Guide the combiner: confirm the exchange certificate by voice, and return one result."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from drengine.ceremony.documents.result import CeremonyResult

@@ -1,7 +1,5 @@
 """Guide a custodian: check their key early, and open their share only after the spoken code."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Describe a waiting ceremony, and guide a person through their part in it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import click
@@ -49,7 +47,7 @@ def take_part(mailbox: GuidedMailbox, name: str, *, again: bool) -> int:
         return guide_combiner(mailbox, name, again=again)
     try:
         return guide_custodian(mailbox, name)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         output.say_to_stderr("\nTo send your share, repeat this command.")
         raise
 

@@ -4,8 +4,6 @@ Secrets come from a prompt or a file descriptor. Other processes could read argu
 environment.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

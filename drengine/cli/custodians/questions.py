@@ -1,13 +1,11 @@
 """Prompt and poll, in the steps that the custodian and the combiner have in common."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.cli import output
@@ -23,8 +21,6 @@ from drengine.common.text import one_line
 from drengine.kit.manage_people import list_members
 from drengine.runs.custodians.mailbox import Mailbox
 from drengine.runs.custodians.own_files import own_files, read_expected_domain, remember_own_files
-
-T = TypeVar("T")
 
 _POLL_SECONDS: Final = 1.0
 
@@ -122,7 +118,7 @@ def pause(mailbox: Mailbox) -> None:
             output.say_to_stderr("✗ That is not the path of a file. Still waiting.")
 
 
-def wait_for(
+def wait_for[T](
     mailbox: GuidedMailbox, find: Callable[[], T | None], message: str, file_name: str
 ) -> T:
     """Poll until `find` returns something, and return that.
@@ -141,7 +137,7 @@ def wait_for(
     return awaited
 
 
-def ask_words(
+def ask_words[T](
     mailbox: GuidedMailbox,
     question: str,
     read_candidates: Callable[[], Mapping[str, T]],

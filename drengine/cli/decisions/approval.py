@@ -4,8 +4,6 @@
 decision on the approver's own machine. `standing` approves every refresh of a standby in advance.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ With RUN and STEP, `_decide_local_gate` answers a gate of a run on this machine.
 `approve_waiting` answers the requests in the kit or in a file.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -6,8 +6,6 @@ for the person's next part in the incident: a further request, or a connected ce
 who began with `ceremony` enters the same wait through `follow_incident`.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -639,7 +637,7 @@ def _offer_to_wait(session: _ApproverSession) -> str:
     question = "Keep waiting here for further requests? [Y/n]"
     try:
         typed = _prompt_for_line(question, timeout_ms=_OFFER_TIMEOUT_MS)
-    except (NoAnswerError, click.Abort):
+    except NoAnswerError, click.Abort:
         _say("Not waiting. For the next request, run: drengine approve")
         return ""
     return run if typed.lower() in ("", "y", "yes") else ""
@@ -712,7 +710,7 @@ def _offer_ceremony(inbox: _Inbox) -> bool:
     discard_input()
     try:
         typed = _prompt_for_line(offer.question, check=require_nothing_else, timeout_ms=LONGEST_MS)
-    except (_QuestionEndedError, CeremonyError):
+    except _QuestionEndedError, CeremonyError:
         _say("", "· This question is withdrawn.")
         return True
     inbox.offered.add(_without_time(mailbox.need))

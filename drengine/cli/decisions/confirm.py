@@ -1,7 +1,5 @@
 """Have a person confirm a decision by typing the name of its command."""
 
-from __future__ import annotations
-
 from drengine.cli.asking import ask_line
 from drengine.cli.terminal import command_arguments
 from drengine.common.errors import InputError

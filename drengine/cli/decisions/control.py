@@ -1,7 +1,5 @@
 """Control a whole run: `drengine pause`, `continue`, `cancel`, `rollback` and `take-over`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

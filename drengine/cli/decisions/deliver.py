@@ -1,7 +1,5 @@
 """Exchange files with people outside the run: `drengine request`, `deliver`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Record what people report about a run: `drengine note` and `incident-time`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -4,8 +4,6 @@
 request again, because the run would believe a wrong "found" and act on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path

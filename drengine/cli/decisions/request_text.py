@@ -1,7 +1,5 @@
 """Lay out the request of a gate for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 

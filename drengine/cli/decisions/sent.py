@@ -1,7 +1,5 @@
 """Print the result of submitting a signal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

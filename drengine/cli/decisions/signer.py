@@ -1,7 +1,5 @@
 """Define the options that name a signing key, and open that key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 

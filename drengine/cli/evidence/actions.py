@@ -3,8 +3,6 @@
 The actions that a runbook can use are something else; `drengine explain actions` lists those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Compare the runs of this home: `drengine coverage`, `diff`, `trends`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -123,7 +121,9 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
     for label, name in (("verdict", "result"), ("deviations", "deviations")):
         output.say(f"{label:<12} {difference[name][0]} → {difference[name][1]}")
     for name in ("rto", "rpo"):
-        first, second = map(_format_recovery_time, difference[name], difference[f"{name}_ms"])
+        first, second = map(
+            _format_recovery_time, difference[name], difference[f"{name}_ms"], strict=True
+        )
         output.say(f"{name.upper():<12} {first} → {second}")
     for name, (before, after) in difference["criteria"].items():
         output.say(f"{name:<12} {before} → {after}")

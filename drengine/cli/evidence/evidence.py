@@ -1,7 +1,5 @@
 """Seal, stamp, review, redact, check and archive evidence: `drengine evidence`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final

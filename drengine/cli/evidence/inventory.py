@@ -1,7 +1,5 @@
 """Record an HSM's keys, roles and users: `drengine inventory`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Describe the verification of a package in at most ten lines."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ at last leaves the remedies of warnings to the page. It never leaves out a cause
 one that would stop a recovery, even if the screen grows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

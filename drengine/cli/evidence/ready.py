@@ -1,7 +1,5 @@
 """Print the results of `drengine ready` for the HSMs of a home, and for a standby."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Write and verify the evidence of a run: `drengine report`, `verify`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Ask what a record lacks, and write the auditor's package: `drengine report --package`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Define the `fleet` command group, which loads each command only when it is called."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 import click

@@ -1,7 +1,5 @@
 """Define the `fleet campaign` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final

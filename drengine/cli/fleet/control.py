@@ -1,7 +1,5 @@
 """Stop and continue the work of a fleet: `fleet hold`, `release` and `drain`."""
 
-from __future__ import annotations
-
 import click
 
 from drengine.cli import output

@@ -1,7 +1,5 @@
 """Define the `fleet status` command."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Define the `fleet submit` command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Define the `fleet worker` command."""
 
-from __future__ import annotations
-
 import os
 import socket
 from dataclasses import replace

@@ -3,8 +3,6 @@
 This module asks and prints; `protect.init.set_up.set_up` does the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path

@@ -3,8 +3,6 @@
 This module asks and prints; `kit.join` does the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
@@ -428,7 +426,7 @@ def _lacks_enrolled_keys(person: TerminalPerson, enrolment: Enrolment) -> bool:
     try:
         source = KeySource(signing_key, None, person.passphrase().reveal().encode())
         return public_signing_key(source) != enrolment.key
-    except (ShareError, UsageError):  # a separate key whose passphrase wasn't given
+    except ShareError, UsageError:  # a separate key whose passphrase wasn't given
         return False
 
 

@@ -1,7 +1,5 @@
 """Open the kit for `join` and `people`, which ask again for a mistyped address."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Define the options that name an estate's kit, and the passphrase of a person's key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import wraps

@@ -3,15 +3,13 @@
 This module asks and prints; `kit.manage_people` does the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -66,7 +64,6 @@ if TYPE_CHECKING:
     from drengine.azure.ports import AuthKind
 
 _REQUIRED_SIGNATURES: Final = 2
-T = TypeVar("T")
 
 _PATH = click.Path(path_type=Path)
 _change_options = options(
@@ -285,7 +282,7 @@ def _parse_people_changes(
         chosen = parse_roles([typed], known)
         return read_name(name), chosen
 
-    def read_each(option: str, question: str, read: Callable[[str], T]) -> list[T]:
+    def read_each[T](option: str, question: str, read: Callable[[str], T]) -> list[T]:
         return [read_or_ask(text, question, read, can_ask=asks) for text in changes[option]]
 
     return manage_people.PeopleChanges(

@@ -1,7 +1,5 @@
 """Open or create the key of the person at this terminal."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final

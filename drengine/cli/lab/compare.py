@@ -1,7 +1,5 @@
 """Compare Azure's recorded responses with the lab's: `drengine lab compare`."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator
@@ -127,7 +125,7 @@ def _read_recording(file: Path) -> _RecordingFile:
     try:
         header, *responses = [json.loads(line) for line in lines if line.strip()]
         has_format = isinstance(header, dict) and header.get("format") == FORMAT
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         has_format, header, responses = False, {}, []
     if not has_format or not all(map(_is_response, responses)):
         raise InputFileError(f"reading recorded answers {file}: it is not a file of {FORMAT}")

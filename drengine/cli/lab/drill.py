@@ -1,7 +1,5 @@
 """Recover an HSM in the local Azure: `drengine drill`."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """Show a drill on one screen: its phases while it runs, then the result and what to try next."""
 
-from __future__ import annotations
-
 import math
 import sys
 import textwrap

@@ -8,8 +8,6 @@ that a run waits; the next line of input then lets it continue. What the command
 standard error.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -3,8 +3,6 @@
 This module parses options and prints; `drengine.lab.commands` does the work.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Read the lab's settings from `--set NAME=VALUE`, and its estate from `--estate`."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ person reads and types. Each answer goes into the run's inbox, as that of `dreng
 STEP` or `drengine deliver` does. Those commands still work in another terminal.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile
@@ -180,7 +178,7 @@ class _Answers:
                         while requests := self._open_requests():
                             self._answer(requests[0])
                         self._test_remaining_keys()
-        except (EOFError, termios.error):  # Ctrl-D, or the terminal was closed
+        except EOFError, termios.error:  # Ctrl-D, or the terminal was closed
             output.say_to_stderr()
         finally:
             # Otherwise the run would wait forever, and no other terminal could continue it.

@@ -1,7 +1,5 @@
 """Keep a few changing lines below an open question, without touching what is being typed."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from typing import Final

@@ -1,7 +1,5 @@
 """Show why consumers can't use the keys of a working HSM: their chains, and each cause."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Final, Protocol

@@ -3,8 +3,6 @@
 This module reads the options, opens the kit and signs in. `dispatch` then does the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace

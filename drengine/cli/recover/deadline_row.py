@@ -1,7 +1,5 @@
 """Word the auto-heal deadline for the first screen of `recover`."""
 
-from __future__ import annotations
-
 from drengine.common.times import whole_minutes
 from drengine.estate.consumers.auto_heal import IF_LATE
 from drengine.runs.status.auto_heal import AutoHealEstimate, format_deadline_time

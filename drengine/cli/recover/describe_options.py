@@ -1,7 +1,5 @@
 """Decide what the screen with the recovery options says."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import chain

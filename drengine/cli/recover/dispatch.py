@@ -3,8 +3,6 @@
 The modules that drive runs are imported late, because writing a plan doesn't need them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, assert_never
 

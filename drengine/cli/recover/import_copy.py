@@ -1,7 +1,5 @@
 """Offer to continue another machine's incident from the folder with its journal copies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from drengine.cli import output

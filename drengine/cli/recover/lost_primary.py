@@ -1,7 +1,5 @@
 """Offer and continue the failover of groups whose primary doesn't respond, and their failback."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache

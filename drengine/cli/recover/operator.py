@@ -1,7 +1,5 @@
 """Ask and print for `recover` while it starts and continues runs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Lay out the screen for choosing a recovery option. `describe_options` fills it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Name the outages that `recover` isn't working on: as they are found, and before it ends."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -94,7 +92,7 @@ class OutageReport:
             self._show_before_exit(with_own=not (is_refusal or self.has_driven))
             error.details = {**(error.details or {}), **self._describe_for_json()}
             raise
-        except (KeyboardInterrupt, click.Abort):
+        except KeyboardInterrupt, click.Abort:
             if self.watch.tenant:
                 self._show_before_exit(may_wait=False)
             raise

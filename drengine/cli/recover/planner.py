@@ -3,14 +3,11 @@
 Nothing here drives a run, so a command that only writes a plan doesn't load the driver.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from drengine.cli import output
 from drengine.cli.asking import ask, ask_choice
@@ -57,8 +54,6 @@ from drengine.runbook.types.plan import Plan
 from drengine.runs.drive.options import KitAccess, Outputs, Start
 from drengine.runs.history.recoveries import KnownRun
 from drengine.runs.plans.make_plan import Planned, make_plan
-
-T = TypeVar("T")
 
 _CHANGEABLE_INPUTS = {
     "sd_file": "Security domain file",
@@ -200,7 +195,7 @@ class TerminalPlanner:
             partial(read_healthy_ms, self.home),
         )
 
-    def _resolve(
+    def _resolve[T](
         self,
         resolver: InputResolver,
         plan: Callable[[RecoverySituation, Recovery], T],

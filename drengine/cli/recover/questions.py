@@ -1,7 +1,5 @@
 """Ask at the terminal for what `recover.planner` can't find out."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Keep a recovery's result from showing as working what is down now, or couldn't be read. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final, assert_never

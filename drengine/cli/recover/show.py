@@ -3,8 +3,6 @@
 The short comparison for a person at a terminal is in `options_screen`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict
 from typing import Any, Final

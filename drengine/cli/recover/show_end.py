@@ -1,7 +1,5 @@
 """Print the result of `recover`, which ends with the verdict and one next command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Name the security domain file and the backup before the start, as their gates will."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import PurePath
 from typing import Any

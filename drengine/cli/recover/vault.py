@@ -1,7 +1,5 @@
 """Show why consumers can't use their key in a Key Vault vault, and start or continue its repair."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

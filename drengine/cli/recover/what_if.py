@@ -1,7 +1,5 @@
 """Show the result of `drengine recover --what-if`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 

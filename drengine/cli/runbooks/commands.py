@@ -1,7 +1,5 @@
 """List, create and check runbooks without Azure: `drengine runbooks`, `new`, `validate`, `lint`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Explain pages, terms, codes, rules, actions and discoveries: `drengine explain`, `rules`."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Find the pages of the manual, and the terms of its glossary, by the names that people type."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

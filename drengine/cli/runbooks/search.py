@@ -1,7 +1,5 @@
 """Find the passages of the manual that best match a few words or a pasted message."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections import Counter

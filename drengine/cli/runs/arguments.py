@@ -9,8 +9,6 @@ A newer check or refresh that isn't routine is `@latest` for the script that sta
 the incident.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -313,7 +311,7 @@ def _read_notes(home: Path) -> dict[str, _TerminalNote]:
             terminal: _TerminalNote(str(run), [*map(str, words)], *optional_fields)
             for terminal, (run, words, *optional_fields) in document.items()
         }
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}
 
 

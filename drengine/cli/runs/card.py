@@ -1,7 +1,5 @@
 """Write a printable emergency card: `drengine card`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

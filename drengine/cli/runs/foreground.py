@@ -3,8 +3,6 @@
 This adds to `runs.drive.drive` what only a terminal has: `@latest`, signals, output and exit codes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

@@ -1,7 +1,5 @@
 """Move a run to another host, and check its journal: `drengine journal`."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING

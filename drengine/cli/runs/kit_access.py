@@ -1,7 +1,5 @@
 """Give a run access to the kit and to the operator's key, which are loaded only when needed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from drengine.cli.asking import can_ask

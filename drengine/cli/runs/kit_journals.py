@@ -1,7 +1,5 @@
 """Ask and print for the commands that use a run's copy in the kit."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from drengine.cli import output

@@ -1,7 +1,5 @@
 """Let the commands that a runbook starts work in a lab."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path

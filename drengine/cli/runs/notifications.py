@@ -1,7 +1,5 @@
 """List and send unsent notifications: `drengine notifications`."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from pathlib import Path
 

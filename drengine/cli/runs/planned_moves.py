@@ -1,7 +1,5 @@
 """Say from where to where a planned failover moves its groups, and when."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.shapes.groups import CheckedFailover

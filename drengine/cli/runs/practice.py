@@ -1,7 +1,5 @@
 """Show the result of a practice, and add it to a recording."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

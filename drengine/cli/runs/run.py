@@ -4,8 +4,6 @@
 they load Azure's libraries, which `--help` doesn't need.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final

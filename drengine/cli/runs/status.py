@@ -1,7 +1,5 @@
 """Show where a run is, from its journal alone: `drengine status`, `watch`."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

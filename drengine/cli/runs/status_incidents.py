@@ -1,7 +1,5 @@
 """Add the incidents of the home and the kit to `drengine status`."""
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import wait
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Lay out the result of an incident for `drengine status`."""
 
-from __future__ import annotations
-
 from drengine.cli import output
 from drengine.cli.layout import LabelRow, current_layout
 from drengine.cli.result_screen import format_init, render_result

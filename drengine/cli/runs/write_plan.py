@@ -1,14 +1,12 @@
 """Turn the arguments of `plan` and `recover` into a plan file, and show it as text or JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.actions.gate_wording.context import describe_environment
 from drengine.actions.gate_wording.describe_request import names_in
@@ -73,8 +71,6 @@ _SHORT_WARNINGS: Final = {
 }
 _IN_COMPARISON: Final = (NEW_ADDRESS, "stopped")
 """The rules whose warnings name consumers that the comparison of the options names, too."""
-
-T = TypeVar("T")
 
 
 def write_plan(
@@ -437,14 +433,14 @@ def _format_input(input_value: object) -> str:
     return input_value if isinstance(input_value, str) else canonical(input_value).decode()
 
 
-def _print_section(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
+def _print_section[T](title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
     output.say()
     output.say(output.apply_style(title, bold=True) + ("" if rows else ": none"))
     for row in rows:
         output.say(f"  {format_row(row)}")
 
 
-def _print_unless_empty(title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
+def _print_unless_empty[T](title: str, rows: Sequence[T], format_row: Callable[[T], str]) -> None:
     if rows:
         _print_section(title, rows, format_row)
 

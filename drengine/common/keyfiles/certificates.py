@@ -1,7 +1,5 @@
 """Read certificates as vaults, Windows and openssl write them."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

@@ -4,8 +4,6 @@ The `cryptography` library always uses 2,048 rounds of PBKDF2. This module write
 PKCS#8 format with many more, and `openssl pkey` and `az` can read it.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ A passphrase is reported as wrong only if the key's encryption is supported. No 
 byte of a key or a passphrase.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ The readers of keys and domains and the guards against leaks all decode here, so
 be accepted without being guarded.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

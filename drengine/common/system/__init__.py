@@ -3,8 +3,6 @@
 The same goes for standard input and for the setup of a process.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """Call the Windows API for access control lists, locks and the console."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -1,7 +1,5 @@
 """Define what `engine/core/decide` returns, and what it needs to know about the process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto

@@ -13,8 +13,6 @@ parent's gates before each request. If it only waits for one of those, it stops,
 when that gate has passed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Describe the machines of `engine/core/lifecycle` as JSON and as text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

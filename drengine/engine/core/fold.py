@@ -6,8 +6,6 @@ Nothing else is used, so every process that reads the records gets the same stat
 fields that one type of record changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final

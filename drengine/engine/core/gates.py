@@ -21,8 +21,6 @@ returns becomes a warning, so that the run can still end. A step that has the ga
 still sends nothing until that fact is approved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ The machines have no callbacks, because a record must be durable before anything
 hold no run's state either: each trigger is fired on a temporary model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from functools import cache

@@ -4,8 +4,6 @@ Such a step must not block a recovery. So an unknown outcome needs no decision, 
 `timeout` covers all its attempts, checks and waits. A command that changes something runs once.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.common.earlier_wordings import without_output

@@ -11,8 +11,6 @@ later steps could overtake those. The step that ends a clean-up can't be skipped
 its gates are approved, because a rejection must still delete what the run has created.
 """
 
-from __future__ import annotations
-
 from drengine.common.canonical_json import Json
 from drengine.common.errors import ExpressionError
 from drengine.common.traits import Trait

@@ -6,8 +6,6 @@ decided here and recorded.
 If a secret expires, the run stops: only a new process can get a new value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -12,8 +12,6 @@ They clean up only if people reject or cancel the run before that resource is in
 a failure or a kill.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

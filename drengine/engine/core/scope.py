@@ -1,7 +1,5 @@
 """Collect the names that a runbook's expressions can use, and evaluate those of a step."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.common.canonical_json import Json, canonical

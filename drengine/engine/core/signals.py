@@ -5,8 +5,6 @@ so both get the same result. `_judge_decision` has the rules for approvals and r
 signatures are checked in `driver/inbox`. Signals already in the journal are never judged again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto

@@ -5,8 +5,6 @@ names from a fixed list, each once and of limited size. An archive with links or
 refused.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -6,27 +6,22 @@ file and checks their order, so a line that has changed since is decoded again, 
 All readers in a process share the same records, and must not change their bodies.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import OrderedDict
 from collections.abc import Hashable, Iterable, Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from drengine.common.ids import RunId
 from drengine.engine.journal import codec
 from drengine.engine.journal.chain import BEFORE_FIRST_RECORD
 from drengine.engine.state.records import Head, Record
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-
 MAX_CACHED_BYTES: Final = 4 << 20
 """The total length of the remembered lines. With their records, they take about four times that."""
 
 
-class BoundedCache(Generic[K, V]):
+class BoundedCache[K: Hashable, V]:
     """Values whose sizes add up to at most `max_size`; the oldest go first. Thread-safe."""
 
     def __init__(self, max_size: int) -> None:

@@ -3,8 +3,6 @@
 `engine/journal/codec` has the rules for a single line.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ duplicate keys, white space, other escapes and floats all at once. Damage is rep
 repaired.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -342,7 +340,7 @@ def parse_fast(batch: Sequence[bytes]) -> list[RecordLine]:
             and len(contents) == len(batch) == data.count(b"\n")
             and all(line.endswith(b"\n") and is_shallow(line) for line in batch)
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return contents if is_canonical else []
 
@@ -358,7 +356,7 @@ def _encode_fast(message: RecordLine) -> tuple[bytes, RecordLine | None]:
         line = encode_json(message) + b"\n"
         content = _DECODER.decode(line)
         is_unchanged = content == message and is_shallow(line)
-    except (ValueError, TypeError, OverflowError, RecursionError):
+    except ValueError, TypeError, OverflowError, RecursionError:
         return b"", None
     return line, content if is_unchanged else None
 

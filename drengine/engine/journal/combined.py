@@ -1,7 +1,5 @@
 """Read the local runs together with copies of other machines' runs, without importing those."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

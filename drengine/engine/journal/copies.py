@@ -5,8 +5,6 @@ A journal in the copy is replaced only by a journal that continues it. A state d
 restored from a backup contains less than the copy, and only the copy shows what was sent since.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Build the errors about a run, a document or an object of a store."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from drengine.common.errors import Fenced, HandedOver, JournalDamaged, JournalError, Locked

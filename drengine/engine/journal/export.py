@@ -10,8 +10,6 @@ the end. Where the same run exists here, only missing records are added; if the 
 the local one is longer, the import is refused.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import io
@@ -23,7 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, TypeAlias
+from typing import IO
 
 from drengine.common.canonical_json import Json, JsonObject, canonical, parse_canonical, sha256_hex
 from drengine.common.errors import HandedOver, InputFileError, JournalDamaged, JournalError
@@ -47,10 +45,10 @@ from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.records import Draft, Head, RecordType
 
-_Sink: TypeAlias = Callable[[str, IO[bytes], int], None]
+type _Sink = Callable[[str, IO[bytes], int], None]
 """Receives one file of the export: its name, content and size."""
 
-_FileSource: TypeAlias = Callable[[_Sink], None]
+type _FileSource = Callable[[_Sink], None]
 """Passes every file of the export to a sink, in order."""
 
 

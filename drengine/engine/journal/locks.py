@@ -4,8 +4,6 @@ The lock belongs to the operating system, so it is gone when its process ends, h
 happens. It does not reach other hosts; `driver/holder_tag` reads a tag on the target HSM for that.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -156,7 +154,7 @@ class LockFolder:
         lock_path, owner_path = self._paths(run)
         try:
             descriptor = os.open(lock_path, os.O_RDONLY)
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             return None  # a user who may not read it may not drive the run either
         try:
             if _try_lock(descriptor, tries=1, shared=True):
@@ -185,7 +183,7 @@ def _read_owner(path: Path) -> Owner | None:
     """Return the process that an owner file names; None if the file is missing or invalid."""
     try:
         return Owner(**json.loads(path.read_bytes()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
 
 
@@ -205,7 +203,7 @@ def _started_ticks(pid: int) -> int:
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
         return int(stat.rpartition(")")[2].split()[19])  # field 22; after the name comes field 3
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return 0
 
 
@@ -215,7 +213,7 @@ def _started_ms(ticks: int) -> int:
         lines = Path("/proc/stat").read_text(encoding="ascii").splitlines()
         boot = next(int(line.split()[1]) for line in lines if line.startswith("btime "))
         return boot * 1000 + ticks * 1000 // os.sysconf("SC_CLK_TCK") if ticks else 0
-    except (OSError, ValueError, IndexError, StopIteration):
+    except OSError, ValueError, IndexError, StopIteration:
         return 0
 
 

@@ -4,8 +4,6 @@ The table is created at the first write. A store without it has an empty outbox,
 earlier versions can be read without permission to write.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field, fields

@@ -6,8 +6,6 @@ checks the session, the token of the lease and the end of the chain. So a proces
 or disconnected for too long can write nothing afterwards, even if it hasn't noticed.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -4,8 +4,6 @@ As with SQLite, nothing more is tried on a connection that had an error: no one 
 last commit is durable. A new connection reads what is really there.
 """
 
-from __future__ import annotations
-
 import threading
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -391,7 +389,7 @@ class PostgresDatabase:
                 yield self.db
             except psycopg.Error as error:
                 self.fail(doing, error)
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 self._why_closed = f"{doing} was interrupted"
                 raise
 

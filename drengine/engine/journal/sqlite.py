@@ -6,8 +6,6 @@ checks that the process still holds the run and that the chain ends where the pr
 The module first opens the file, then wraps the connection in transactions, and ends with the store.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading
@@ -16,7 +14,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import Final, NoReturn, TypeAlias
+from typing import Final, NoReturn
 
 from drengine.common import failpoints
 from drengine.common.errors import JournalDamaged, JournalError, StoreFailed
@@ -84,7 +82,7 @@ _SETTINGS: Final = {
 }
 
 
-Connect: TypeAlias = Callable[[Path], sqlite3.Connection]
+type Connect = Callable[[Path], sqlite3.Connection]
 """Opens the store's file; tests replace it to make writes and syncs fail."""
 
 

@@ -4,8 +4,6 @@ The folder must be on a local file system, because SQLite and the locks on runs 
 reliably over a network.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat
@@ -141,7 +139,7 @@ def has_journal(home: Path) -> bool:
     try:
         # A process that found the disk full leaves an empty file.
         return (home / FILE_NAME).stat().st_size > 0
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError as error:
         hint = (

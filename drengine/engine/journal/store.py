@@ -8,8 +8,6 @@ After a failed commit, no one knows whether it is durable. The process must then
 reads what was saved. Calls block, so they must be short.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress

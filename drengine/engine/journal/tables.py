@@ -3,8 +3,6 @@
 Locks and errors are handled by the stores, and by the module that opens their database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol

@@ -4,14 +4,12 @@ Nothing is repaired. The end of a run's own chain can be cut off without a trace
 hash is also kept in another place.
 """
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from drengine.common.errors import JournalDamaged
 from drengine.common.files import is_litter
@@ -21,7 +19,7 @@ from drengine.engine.journal.archive import split_lines
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.records import Head, Record, RecordType
 
-Lines: TypeAlias = Callable[[], Iterator[bytes]]
+type Lines = Callable[[], Iterator[bytes]]
 
 _SUFFIX: Final = ".jsonl"
 

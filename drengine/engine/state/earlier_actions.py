@@ -4,8 +4,6 @@ Those releases gave these steps a meaning by their names, and sealed times and v
 never change the table. A store also has the run's plan, and takes all actions from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

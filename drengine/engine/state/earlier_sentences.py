@@ -6,8 +6,6 @@ The patterns here must keep matching those releases' words. They are never appli
 version records: code that needs a new fact records it as data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -5,8 +5,6 @@ Nothing checks them when a journal is read, so code that reads a journal from so
 one in a bundle, must expect missing members and values of any type.
 """
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict, cast
 
 from drengine.common.canonical_json import JsonObject

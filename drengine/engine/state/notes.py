@@ -1,7 +1,5 @@
 """Describe what people add to a run's record: times of the incident, and notes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Describe a long-running operation and an HTTP exchange, as the journal records them."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any

@@ -1,7 +1,5 @@
 """Describe what a run has already changed, for the rules of a gate that asks again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from drengine.common.canonical_json import JsonObject

@@ -4,8 +4,6 @@ What has the member `TRAITS` is taken as it is, whatever its sentences say. What
 written by an earlier release, and is converted here. A run that an earlier release began has both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from drengine.common.canonical_json import JsonObject

@@ -8,8 +8,6 @@ stored as a document next to the journal. The record has an excerpt: the number 
 rows, and the SHA-256 of the document. Short lists stay as they are.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

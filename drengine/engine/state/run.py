@@ -1,7 +1,5 @@
 """Describe the state of a run, which `engine/core/fold` computes from its records."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

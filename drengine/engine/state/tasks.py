@@ -9,8 +9,6 @@ earlier releases, to actions that output only `work_left`, and to tasks beyond 3
 one step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum

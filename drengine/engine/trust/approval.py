@@ -5,8 +5,6 @@ no one can rewrite the journal before a gate without the keys of everyone who ap
 A standing approval covers no record: it counts in all runs of a runbook until it expires.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

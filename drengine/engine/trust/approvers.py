@@ -1,7 +1,5 @@
 """Describe the people who may approve, and when each of their keys is valid."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ The engine checks an approval before it records the decision, and a verifier che
 their own trust folder. All conditions are here, so that both use the same ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from drengine.common.canonical_json import JsonObject

@@ -4,8 +4,6 @@ The signature also covers the type of the payload, so that it is not valid for a
 Reading is strict, because an attacker could use an envelope that two readers read differently.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

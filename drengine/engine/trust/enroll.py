@@ -4,8 +4,6 @@ A certificate that can't be the root of a time-stamp authority is refused when i
 Otherwise the mistake would only be noticed when a time stamp is verified, perhaps years later.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time
@@ -22,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from drengine.common.canonical_json import Json, parse_strict
 from drengine.common.errors import InputError, InputFileError
-from drengine.common.files import read_text, replace_file
+from drengine.common.files import is_present, read_text, replace_file
 from drengine.common.shell import command
 from drengine.common.system import IS_WINDOWS, try_lock
 from drengine.common.times import typed_ms, utc_text
@@ -204,7 +202,7 @@ def _read_list_text(folder: Path) -> str:
         InputFileError: the file exists, but the folder is not a valid trust folder.
     """
     list_path = folder / TRUST_FILE
-    if not list_path.exists():
+    if not is_present(list_path):
         return ""
     read_trust(folder)
     return read_text(list_path, "the trust folder's list")
@@ -476,7 +474,7 @@ def read_roots(pem: str) -> tuple[Root, ...]:
         raise InputError("the file contains a private key; nothing was added")
     try:
         roots = tuple(map(_read_root, x509.load_pem_x509_certificates(pem.encode("ascii"))))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise InputError(
             "the file contains no certificate in PEM; nothing was added",
             hint="To convert DER to PEM: openssl x509 -inform DER -in FILE -out FILE.pem",
@@ -505,6 +503,6 @@ def _read_root(certificate: x509.Certificate) -> Root:
 def _is_self_signed(certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(certificate)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True

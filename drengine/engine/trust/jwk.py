@@ -1,7 +1,5 @@
 """Verify and encrypt with an HSM's public keys, which an inventory records as JSON Web Keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -49,7 +47,7 @@ def is_signed_by(
         ec_key = ec.EllipticCurvePublicNumbers(x, y, curve).public_key()
         der = utils.encode_dss_signature(r, s)
         ec_key.verify(der, digest, ec.ECDSA(utils.Prehashed(hash_algorithm)))
-    except (InvalidSignature, ValueError, KeyError):
+    except InvalidSignature, ValueError, KeyError:
         return False
     return True
 

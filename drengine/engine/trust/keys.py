@@ -4,8 +4,6 @@ A private key is always written encrypted, and never over another file. No messa
 byte of a key or a passphrase.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -106,7 +104,7 @@ def _load_public_key(pem: str) -> ec.EllipticCurvePublicKey:
     """Parse a public key in PEM; raise `ValueError` unless it is an ECDSA key on P-256."""
     try:
         key = load_pem_public_key(pem.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ValueError("is not a public key in PEM") from None
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name != "secp256r1":
         raise ValueError("is not an ECDSA key on P-256")
@@ -122,7 +120,7 @@ def is_signed_by(pem: str, signature: bytes, data: bytes) -> bool:
     """Return whether a signature over `data` verifies with a P-256 public key in PEM."""
     try:
         _load_public_key(pem).verify(signature, data, ec.ECDSA(SHA256()))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

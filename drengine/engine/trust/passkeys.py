@@ -4,8 +4,6 @@ A browser lets a passkey sign the digest of an approval together with the addres
 asked for it (WebAuthn). Nothing here needs that page, a server or a network.
 """
 
-from __future__ import annotations
-
 import binascii
 import hashlib
 import re

@@ -4,8 +4,6 @@ SSH keys and certificates are used through `ssh-keygen` and `openssl`, so that t
 keys never pass through this process.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess
@@ -74,7 +72,7 @@ def _was_touched(signature: bytes) -> bool:
         _, remaining_bytes = _split_ssh_string(strings[-1])
         _, remaining_bytes = _split_ssh_string(remaining_bytes)
         return bool(remaining_bytes[0] & _USER_PRESENT)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
 
 

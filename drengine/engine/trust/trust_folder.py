@@ -8,8 +8,6 @@ The person who verifies creates the folder. It is never taken from a bundle. Its
     tsa-ca.pem            the root of the time-stamp authority, if there is one
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Word what a consumer's owner does once its key works, or before that key expires. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,11 +1,9 @@
 """Describe the chain from each consumer to its key: its links, what broke them, and the repairs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from drengine.common.text import format_names, shorten, visible
 from drengine.estate.access.advice import advise_comeback
@@ -155,7 +153,7 @@ class RestoreEndpoint:
     zone: str = ""
 
 
-AccessChange: TypeAlias = RecoverKey | ChangeKey | GrantRole | RestoreEndpoint
+type AccessChange = RecoverKey | ChangeKey | GrantRole | RestoreEndpoint
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,8 +3,6 @@
 Results and findings store these sentences, so don't reword them.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import reduce
 from typing import Final

@@ -11,8 +11,6 @@ Rules:
 - one grant that a vault has lost makes each grant suspect that only a group could replace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Decide whether the identity with which a consumer uses its key exists. People repair it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import replace

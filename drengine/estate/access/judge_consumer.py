@@ -10,11 +10,9 @@ Rules, in this order:
 - unknown is the default: it works only if something shows that for every link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.common.addresses import NamedKeyStore, is_on_host
 from drengine.common.text import format_count, format_names
@@ -35,7 +33,7 @@ from drengine.estate.consumers.kinds import (
 from drengine.estate.silence import Responsiveness
 from drengine.estate.stopped_consumers import is_stopped
 
-_Case: TypeAlias = tuple[KeyStatus, VerdictReason, str]
+type _Case = tuple[KeyStatus, VerdictReason, str]
 
 _IF_BROKEN: Final = {
     Link.KEY_STORE: VerdictReason.STORE_LOST,

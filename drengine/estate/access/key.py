@@ -1,7 +1,5 @@
 """Decide whether the key versions that a consumer needs can be used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Decide from an HSM's role assignments who may use a key, directly or through a group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

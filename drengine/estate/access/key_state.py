@@ -3,8 +3,6 @@
 `actions/consumers/has_key.py` reads it, and `estate/access/judge_consumer.py` decides it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, fields
 from typing import Final

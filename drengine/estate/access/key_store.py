@@ -1,7 +1,5 @@
 """Decide whether the key store, an HSM or a vault, serves keys."""
 
-from __future__ import annotations
-
 from drengine.common.shell import command
 from drengine.estate.access.chain import AccessCause, CauseKind, LinkResult, Repairer
 from drengine.estate.access.reading import AccessReading

@@ -3,8 +3,6 @@
 A plan freezes this in its summary, so it holds for every runbook and for all child runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

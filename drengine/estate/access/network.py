@@ -1,11 +1,9 @@
 """Decide whether a consumer reaches the HSM: its firewall, private endpoints and DNS records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import reduce
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.common.azure_ids import group_of
 from drengine.common.shell import and_then, command
@@ -32,7 +30,7 @@ from drengine.estate.azure_error_codes import KeyObstacle, look_up_code
 from drengine.estate.azure_resources import Consumer, HsmResource
 from drengine.estate.consumers.kinds import MANAGED_INSTANCE, Route, kind_of
 
-KeyStore: TypeAlias = HsmResource | VaultResource
+type KeyStore = HsmResource | VaultResource
 
 ENDPOINT_OR_FIREWALL: Final = "an endpoint may have been deleted, or the firewall changed"
 """Only an inventory tells one from the other."""

@@ -3,8 +3,6 @@
 Taking access away again is how an attack is contained, so an approval covers one occurrence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Hold what was read of an HSM and its consumers. Anything may be left unread."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Say which link SQL blames. A key validation describes the present, and a reason code the past."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

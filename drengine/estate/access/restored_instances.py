@@ -1,7 +1,5 @@
 """Describe an old instance whose databases a geo-restore has put on another one. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from drengine.common.azure_ids import part_of_id

@@ -4,8 +4,6 @@ An operator says so by accepting the daily check's finding about a consumer's lo
 the disabled key version that it uses. `kit/revocations` reads these acceptances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

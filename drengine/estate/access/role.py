@@ -1,7 +1,5 @@
 """Decide whether a consumer's identity has a role on the keys that it needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -10,18 +10,16 @@ Rules:
 - a key that Azure reports as invalid is never said to work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.common.addresses import uri_host
 from drengine.estate.access.chain import AccessCause, Link, LinkResult, LinkState
 from drengine.estate.access.reading import AccessReading, ConsumerAccess
 from drengine.estate.consumers.kinds import NeededKeys
 
-Links: TypeAlias = dict[Link, LinkResult]
+type Links = dict[Link, LinkResult]
 
 _EFFECT_UNKNOWN: Final = "it isn't known whether it stays online without its geo-backup key"
 

@@ -1,7 +1,5 @@
 """Decide whether an HSM or a vault is silent, by the definition in `estate/silence`."""
 
-from __future__ import annotations
-
 from drengine.estate.access.chain import Link
 from drengine.estate.access.reading import AccessReading, Barrier
 from drengine.estate.access.reasons import has_passed

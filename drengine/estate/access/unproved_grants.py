@@ -4,8 +4,6 @@ Any resource can name a key. So a missing grant may have been revoked long befor
 never given, and an approver must see whose it is. Pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decide whether a Key Vault vault serves keys, and what can replace a key that was purged."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Hold what Resource Manager shows of a Key Vault vault: its state, and who may use its keys."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any

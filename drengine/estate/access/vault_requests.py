@@ -4,8 +4,6 @@ None writes the whole vault, as `az keyvault set-policy` and `az keyvault update
 undo whatever someone else has changed since the vault was read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Decide whether a consumer may use a vault's keys, by an access policy or an Azure role."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.common.azure_ids import is_same_id

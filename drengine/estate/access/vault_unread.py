@@ -3,8 +3,6 @@
 Only SQL reports a lost key. A disk or a storage account can be down although no cause is known.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.estate.access.chain import Diagnosis, Link, LinkState

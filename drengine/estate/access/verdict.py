@@ -3,8 +3,6 @@
 Only `judge_consumer` gives one. Everything else reads `AccessChain.verdict`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum

@@ -5,8 +5,6 @@ with a part that was readable and isn't now is *unread*. Its watcher then says "
 sends no heartbeat, until it reads that part again, sees the consumer go, or is told to forget it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

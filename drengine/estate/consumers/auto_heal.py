@@ -14,8 +14,6 @@ inaccessible at the latest. Warnings, countdowns and forecasts use the earliest 
 waits for the latest. Neither shows that anything is lost: only the state in Azure does.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 from drengine.common.times import MINUTE_MS

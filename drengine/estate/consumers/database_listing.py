@@ -4,8 +4,6 @@ The ordinary list has each database's status, so a recovery can continue with it
 reasons, and may omit an inaccessible database, so it proves nothing before a destructive step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from drengine.common.errors import AzureError

@@ -3,8 +3,6 @@
 The statuses are `ManagedDatabaseStatus` and `DatabaseStatus` of the Microsoft.Sql specification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -4,8 +4,6 @@ Releases up to 0.7.0 stored only sentences, and a gate's facts still do. The pat
 matching the released words.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

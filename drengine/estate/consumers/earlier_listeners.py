@@ -1,7 +1,5 @@
 """Read the task of a lost listener, which journals store as one sentence."""
 
-from __future__ import annotations
-
 
 def read_task_text(sentence: str, team: str) -> str:
     """Return a stored task without the team that it begins with."""

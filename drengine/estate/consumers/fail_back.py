@@ -6,8 +6,6 @@ A failover after the loss must be undone. A failover before the loss must stay, 
 primary has accepted writes, and because failing back would cause that very error.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Plans, signed facts, inventories and evidence list gaps as sentences. Where a re
 `store_causes` puts their causes beside that list, and `load_gaps` joins the two again.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, cast

@@ -3,8 +3,6 @@
 Source: "Automated backups in Azure SQL Managed Instance", backup storage redundancy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

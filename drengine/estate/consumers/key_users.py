@@ -1,7 +1,5 @@
 """Describe which resources use the keys of an HSM, and what the search could not read."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

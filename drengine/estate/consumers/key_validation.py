@@ -4,8 +4,6 @@ Nothing else shows that an instance can't reach its HSM: Microsoft documents tha
 unavailable, although its databases may not become `Inaccessible`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final

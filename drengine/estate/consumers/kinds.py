@@ -4,8 +4,6 @@ Only what a public source says is entered. A switch without one is "not confirme
 without `key_use` is neither diagnosed beyond its key, nor given a grant.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, fields

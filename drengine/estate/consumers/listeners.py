@@ -4,8 +4,6 @@ Applications connect to a group through its listener, a DNS name that exists onl
 Source: "Failover groups overview & best practices - Azure SQL Managed Instance".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final

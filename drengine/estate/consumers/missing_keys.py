@@ -1,7 +1,5 @@
 """Read from a run's state which consumers need a key version that the target HSM lacks. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

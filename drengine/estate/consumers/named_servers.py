@@ -6,8 +6,6 @@ the HSM can be checked, and never whether a server has its key.
 Source: "SQL Server Connector maintenance & troubleshooting" in SQL Server's documentation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

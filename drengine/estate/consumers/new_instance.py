@@ -3,8 +3,6 @@
 People run it, because an instance needs a subnet and a password. Source: `az sql mi create`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -5,8 +5,6 @@ late. A late recovery also leaves secondary databases inaccessible until they ar
 auto-heal deadline of a new outage were counted from either, it would seem to have passed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass

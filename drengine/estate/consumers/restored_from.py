@@ -4,8 +4,6 @@ The tag's value is SUBSCRIPTION/GROUP/INSTANCE, because a whole resource id can 
 characters that a tag may have. A second tag has the database's old name, if that differs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

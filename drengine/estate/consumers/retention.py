@@ -4,8 +4,6 @@ A retention is a mapping such as `{"days": 35, "yearly": "P10Y", "week_of_year":
 short-term policy, and the rest is the long-term policy; what isn't kept has no entry.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, cast
 

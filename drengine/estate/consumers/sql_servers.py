@@ -3,8 +3,6 @@
 A row has the fields in `COLUMNS`, whether it comes from a file or from `drengine.yaml`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple

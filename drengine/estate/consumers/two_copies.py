@@ -3,8 +3,6 @@
 Applications can then write to either, and nothing merges those writes. So it is an outage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Describe the standbys, consumers, safeguards and losses that one daily check found for an HSM."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum

@@ -4,8 +4,6 @@ An inventory shows that a role existed, not that it should still exist. So a run
 if a loss explains its absence, and nothing suggests that a person has removed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto

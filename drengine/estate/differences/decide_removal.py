@@ -4,8 +4,6 @@ It does if an inventory from before the loss, or an accepted revocation, proves 
 been removed. But that removal may have been an attack, and someone may depend on the access now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

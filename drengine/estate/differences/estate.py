@@ -8,8 +8,6 @@ takeover; the remedies are for the present one.
 The guards of a restore use the raw result, so an accepted finding never lets them pass.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final

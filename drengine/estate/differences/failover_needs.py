@@ -5,8 +5,6 @@ identities for Azure resources frequently asked questions" (an identity that is 
 doesn't need its region), and "Isolation scope for user-assigned managed identities".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from typing import Final

@@ -1,7 +1,5 @@
 """The advice and the `az` commands that undo each kind of difference."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Final

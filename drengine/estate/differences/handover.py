@@ -4,8 +4,6 @@ A handover is any change of the HSM behind production, also under the same name.
 count in both directions. They join the inventory's member `lost`, and stay there until they end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, cast

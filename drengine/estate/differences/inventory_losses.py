@@ -9,8 +9,6 @@ dormant for a while, so that repeating that change is the old loss and not a new
 hold for a version in use, because its old acceptance would silence the alarm of a new outage.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -34,6 +32,7 @@ from drengine.estate.hsm.lineage import LINEAGE, Since, lineage_of
 from drengine.estate.hsm.roles import DAILY_JOB, WITHOUT_KEY_USE
 from drengine.estate.inventory import (
     HsmEntry,
+    InstanceEntry,
     Inventory,
     KeyEntry,
     LostEntry,
@@ -79,17 +78,16 @@ class LinkingConsumer:
     is_named: bool = False
 
 
+def _list_key_uris(instance: InstanceEntry) -> list[str]:
+    """Return the URIs of an instance's protector and of its other keys."""
+    keys = [instance.get("protector"), *(instance.get("keys") or ())]
+    return [key.get("uri") or "" for key in keys if isinstance(key, dict)]
+
+
 def list_consumers(inventory: Inventory, hsm: NamedKeyStore) -> Iterator[LinkingConsumer]:
     """Yield an inventory's managed instances and other consumers, with their keys on an HSM."""
     linked = [
-        (
-            entry,
-            MANAGED_INSTANCE,
-            [
-                key.get("uri")
-                for key in objects_in([entry.get("protector"), *(entry.get("keys") or ())])
-            ],
-        )
+        (entry, MANAGED_INSTANCE, _list_key_uris(entry))
         for entry in inventory.get("instances") or ()
     ]
     others = [

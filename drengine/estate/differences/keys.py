@@ -1,7 +1,5 @@
 """Compare two listings of key versions, and decide whether a version can be used."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal

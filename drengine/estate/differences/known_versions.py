@@ -4,8 +4,6 @@ The source is an HSM's newest inventory, even if it is from after an intrusion. 
 is named as missing: nothing is restored, granted or configured from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Say how to get a purged key of an HSM back from a backup. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.common.shell import command

@@ -1,7 +1,5 @@
 """The result of comparing a recorded estate with the present one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """Decide whether the HSM under a recorded name is still the one that was recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from enum import StrEnum

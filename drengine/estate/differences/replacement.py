@@ -1,7 +1,5 @@
 """Describe an HSM that has taken the name of a recorded one, and what to do about it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

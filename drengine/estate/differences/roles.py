@@ -1,7 +1,5 @@
 """Compare two listings of an HSM's local role assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple

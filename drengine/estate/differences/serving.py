@@ -1,7 +1,5 @@
 """Decide whether an HSM's additional regions serve, and whether a failover group replicates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """Read from the name of a security domain file which HSM it is meant for."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """Compare a new key with the keys that it replaces: type, size, operations and exportability."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NotRequired, TypedDict

@@ -12,8 +12,6 @@ A replacement is an HSM that someone created under a recorded name, without the 
 backups have the same folder names, but are never chosen for the recorded HSM.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -4,8 +4,6 @@ An endpoint belongs to one HSM. After a deletion it stays Disconnected, even if 
 recovered. Source: "Integrate Managed HSM with Azure Private Link".
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -6,8 +6,6 @@ callers differ only in where they read the successions: the kit has signed ones,
 directory has the journals of its runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum

@@ -3,8 +3,6 @@
 Source: "Local RBAC built-in roles for Managed HSM" in Azure's documentation.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable
 from fnmatch import fnmatchcase

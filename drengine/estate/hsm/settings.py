@@ -4,8 +4,6 @@ Resource Manager calls them extension resources. An inventory records each one a
 properties that `body` returns. `parse` reads both such an entry and Azure's own document.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Mapping

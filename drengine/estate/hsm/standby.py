@@ -3,8 +3,6 @@
 A standby has the security domain and the keys of a production HSM.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

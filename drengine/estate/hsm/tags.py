@@ -4,8 +4,6 @@ An inventory is written by an unattended job, and anyone who could tag the sourc
 tags it records. So a tag isn't copied if it controls a run, or would make Azure refuse the HSM.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

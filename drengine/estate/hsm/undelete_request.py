@@ -5,8 +5,6 @@ requires a tag or purge protection denies that form, even if the HSM has both. T
 them. It has no administrators and no network rules, so that it can't give anybody access.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any

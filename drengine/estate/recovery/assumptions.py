@@ -4,8 +4,6 @@ Only what the run itself sent and read back counts. A failure that may have anot
 nothing, and a lab confirms nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

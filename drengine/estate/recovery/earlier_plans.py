@@ -4,8 +4,6 @@ Their plans don't say whether they recover anything, or who chose their objectiv
 bundles must keep their verdicts, so never change these lists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The follow-up run compares the estate with its inventory. It closes the recovery
 and lists the items that are still missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -6,8 +6,6 @@ each request. Only silence allows it, or approvers who have just accepted that t
 `PrimaryReads` says whether a primary is silent, for them and for the scan.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Final

@@ -3,8 +3,6 @@
 Source: "Restore a database from a backup in Azure SQL Managed Instance", geo-restore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ An incident outlives its runs: a cancel ends a run, and only a later run's proof
 what it knows, so `verify` leaves out what only the kit or Azure can show.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto
 

@@ -3,8 +3,6 @@
 The next run continues there after a cancel. It skips only what the HSM itself confirms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 

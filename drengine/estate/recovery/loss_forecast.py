@@ -1,7 +1,5 @@
 """Describe how each loss of an HSM would end if it happened today."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final

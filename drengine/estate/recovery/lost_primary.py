@@ -4,8 +4,6 @@ A failover discards the instance's cached key, so it must reach its TDE protecto
 protector counts, and no other key that it has linked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

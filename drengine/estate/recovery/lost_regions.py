@@ -1,7 +1,5 @@
 """Read which regions a finished recovery treated as lost, whichever release planned it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

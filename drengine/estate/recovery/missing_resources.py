@@ -1,7 +1,5 @@
 """Describe what must happen to restore a resource that an inventory records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

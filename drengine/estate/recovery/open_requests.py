@@ -3,8 +3,6 @@
 A cancel ends a run, but not the operation that Azure has begun for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto

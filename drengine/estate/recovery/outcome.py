@@ -1,7 +1,5 @@
 """Describe a run's outcome: its verdict, the consumers without their key, and database losses."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

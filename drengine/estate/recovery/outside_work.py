@@ -3,8 +3,6 @@
 The journal has the changes as notes, which every release can read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

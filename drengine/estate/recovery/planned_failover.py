@@ -1,7 +1,5 @@
 """Decide whether a failover group may have a planned failover, and whether one has worked. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Compute the result of a practice from its journals: assumptions, durations, and what is left."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """Name the actions of a practice, and what they create. Journals are read by these names."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.common.shell import command

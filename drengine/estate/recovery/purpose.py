@@ -4,8 +4,6 @@ The names of the runbook and its steps don't matter, so a copy is treated like i
 the plan nor the installed actions are read, so this is cheap enough to do for every stored run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from enum import Enum, auto
 from typing import Final

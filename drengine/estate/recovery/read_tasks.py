@@ -1,7 +1,5 @@
 """Read the manual tasks of runs as records, whichever release wrote their journals."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace

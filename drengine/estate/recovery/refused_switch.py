@@ -1,7 +1,5 @@
 """Find the instances that have refused a run's switch to another HSM, in its journals. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.common.traits import Trait

@@ -1,7 +1,5 @@
 """Define the four stages of a lost region, what waits for it, and the way back. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum

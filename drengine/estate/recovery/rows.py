@@ -1,7 +1,5 @@
 """Define the rows in which every display shows consumers, and sum them up for a large estate."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Warn about an HSM that a rehearsal or a practice run created and has not purged yet."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

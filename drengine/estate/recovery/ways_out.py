@@ -3,8 +3,6 @@
 None of them changes the old instance, so each way stays possible after another has failed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import assert_never

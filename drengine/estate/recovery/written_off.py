@@ -4,8 +4,6 @@ A *subject* is the name of an HSM, or the resource id of a primary instance. Onl
 silent when its loss was declared can return.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 

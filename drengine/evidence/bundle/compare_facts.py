@@ -6,8 +6,6 @@ Any other build compares numbers, times, ids and people. A build that changes ho
 measured must keep measuring old bundles as before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final

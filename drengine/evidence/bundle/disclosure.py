@@ -5,8 +5,6 @@ path to that root. It proves that these records are in the sealed run, not that 
 The recipient needs neither drengine nor the bundle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final

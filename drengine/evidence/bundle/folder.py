@@ -4,8 +4,6 @@ The folder is written under another name, synced and then renamed, so that it is
 incomplete.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -4,8 +4,6 @@ The public key comes from the inventory that was taken before the disaster. A va
 therefore shows that the recovered HSM has the private key from before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ Nothing signs the report or the list of contents: they are written again wheneve
 closed, also on machines without a key. Only the sealed bundles in the folder are evidence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ The same journals must give the same bytes, because a verifier makes these files
 compares them. Only signatures and time stamps differ.
 """
 
-from __future__ import annotations
-
 import mimetypes
 import re
 from collections.abc import Iterable, Mapping

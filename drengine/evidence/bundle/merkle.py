@@ -3,8 +3,6 @@
 A leaf contains the SHA-256 of a record's line, which the next record contains too.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Sign the statement of an auditor's package, and compare a package with its statement."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path

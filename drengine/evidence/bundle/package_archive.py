@@ -3,8 +3,6 @@
 `templates/verify.py` repeats the rules for unpacking.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import shutil

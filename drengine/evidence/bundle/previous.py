@@ -3,8 +3,6 @@
 An earlier bundle is used only after its own seal was checked against the trust folder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -105,7 +103,7 @@ def _subjects(envelope: Envelope) -> dict[str, str]:
         return {}
     try:
         return {str(row["name"]): str(row["digest"]["sha256"]) for row in rows}
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return {}
 
 

@@ -5,8 +5,6 @@ so that it is about this bundle and no other. Its file is named by its own diges
 statements of several people can be copied together and none is listed twice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -224,7 +222,7 @@ def read_review(data: bytes) -> tuple[Envelope, Review]:
     doc = parse_json(envelope.payload)
     try:
         review = _parse_statement(doc)
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         raise ValueError("is not a statement about a sealed bundle") from None
     # This also checks the types and keys, because a statement has only one serialized form.
     if review.to_bytes() != envelope.payload:

@@ -1,7 +1,5 @@
 """Find the last test of a scenario among the runs of a state directory."""
 
-from __future__ import annotations
-
 from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId, root_of

@@ -5,8 +5,6 @@ that could not be verified later is refused before anything is written. If a doc
 names is lost, the run is sealed only if someone declares that in `missing.json`, with a reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -308,7 +306,7 @@ def read_missing(data: bytes) -> LostDocuments:
     try:
         digests = tuple(str(row["sha256"]) for row in doc["documents"])
         without = LostDocuments(digests, str(doc["by"]), str(doc["reason"]))
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise ValueError("does not say what is missing") from None
     if doc["schema"] != _MISSING_SCHEMA or not (
         without.digests and without.by and without.reason.strip()

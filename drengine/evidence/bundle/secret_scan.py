@@ -1,7 +1,5 @@
 """Look for secrets in the journals of a sealed bundle, which can no longer be masked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path

@@ -4,8 +4,6 @@ The recovery never waits for a time-stamping authority. During a run a separate 
 the stamps. One that fails is recorded, and `drengine evidence stamp` can request it later.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os
@@ -24,7 +22,7 @@ from urllib.parse import urlsplit
 from drengine.azure.proxy import without_proxy_password
 from drengine.common.canonical_json import Json, canonical
 from drengine.common.errors import DrError, InputError, InputFileError
-from drengine.common.files import read_bounded, write_new, write_whole
+from drengine.common.files import is_present, read_bounded, write_new, write_whole
 from drengine.common.ids import RunId, root_of
 from drengine.common.shell import command
 from drengine.engine.journal.store import JournalStore
@@ -339,7 +337,7 @@ def stamp_bundle(folder: Path, url: str) -> StampOutcome:
 
 def _read_attempts(file: Path) -> list[Any]:
     """Return the attempts listed in `stamps.json`; raise `InputFileError` if it is damaged."""
-    if not file.exists():
+    if not is_present(file):
         return []
     try:
         return list(parse_json(read_bounded(file, MAX_DOCUMENT_BYTES))["attempts"])

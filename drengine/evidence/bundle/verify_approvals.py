@@ -5,8 +5,6 @@ verifier's own trust folder, never from the bundle. Each record is read once, si
 be large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

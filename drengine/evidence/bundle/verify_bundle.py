@@ -6,8 +6,6 @@ built again, such as PDFs, corrective actions and the reports of another build. 
 bundle are never trusted.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ computed again. Without a signature, someone who rewrites every file consistentl
 detected, so the digest of SHA256SUMS must be kept in another place.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -17,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Event
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from drengine.common.canonical_json import digest, parse_canonical, sha256_hex
 from drengine.common.errors import DrError
@@ -69,7 +67,7 @@ _UNSIGNED: Final = (
 )
 
 
-Watch: TypeAlias = Callable[[Record], Iterable[str]]
+type Watch = Callable[[Record], Iterable[str]]
 """Returns the problems of the next record. It is called for every record, chain by chain."""
 
 
@@ -226,7 +224,7 @@ class FolderCheck:
         """Return the names in SHA256SUMS; `_sums_problems` reports what is wrong with it."""
         try:
             return read_sums(read_file(self.folder / SUMS, SUMS, max_bytes=MAX_SUMS_BYTES))
-        except (DrError, ValueError):
+        except DrError, ValueError:
             return ()
 
     def _list_file(self, file: Path, listed: Collection[str], *, is_folder: bool) -> None:

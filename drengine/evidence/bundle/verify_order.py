@@ -7,8 +7,6 @@ passed gate are genuine is checked in `verify_approvals`.
 A parent's journal must be read before those of its children.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

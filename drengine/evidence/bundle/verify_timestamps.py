@@ -4,8 +4,6 @@ A stamp shows that records existed at its time, not since when. One that was mad
 than a record does not cover it, because the record could have been rewritten first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

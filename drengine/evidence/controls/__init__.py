@@ -5,8 +5,6 @@ a control; whether the control is met is for an auditor to decide, so no text he
 "compliant".
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cache

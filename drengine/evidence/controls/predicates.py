@@ -4,8 +4,6 @@ Each check returns its evidence, or what is missing. A tabletop exercise never m
 that needs a recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final

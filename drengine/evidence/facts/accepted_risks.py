@@ -1,7 +1,5 @@
 """List the findings that approvers have accepted. They are no deviations."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

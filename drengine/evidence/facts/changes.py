@@ -1,7 +1,5 @@
 """Read which groups a run failed over, which protectors it switched, and which resources it saw."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

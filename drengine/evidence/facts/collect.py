@@ -4,8 +4,6 @@ All evidence starts here. Hashes are not checked again: `engine/journal/codec` d
 chain is read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -4,8 +4,6 @@ They are not facts of the run, since people open and close them afterwards and n
 contains them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

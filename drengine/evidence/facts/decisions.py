@@ -4,8 +4,6 @@ A person started the run if the trust folder lists them with the account that st
 Without a register only names can be compared, and two different names prove nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final

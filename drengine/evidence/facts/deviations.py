@@ -4,8 +4,6 @@ Nothing is left out because it ended well: a retry that succeeded is a deviation
 whose clock differed too much from the dates in the services' responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import reduce

@@ -4,8 +4,6 @@ The drill signs such a decision with the simulated approver's key, so only the s
 carry the person's name.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

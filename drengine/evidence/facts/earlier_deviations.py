@@ -1,7 +1,5 @@
 """Read the deviations whose journals have only a sentence. The patterns match released words."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Read what a plan records about the loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.common.json_values import mapping, text

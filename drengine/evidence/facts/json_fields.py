@@ -4,8 +4,6 @@ A field of another type is read as empty. An edited record must lead to a findin
 exception.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The result is computed from the facts but is not added to them, so that `facts.j
 bundle stays the same. The times of steps that ran in parallel overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Stored times and verdicts change only through records that no earlier release wr
 those releases verify as before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final

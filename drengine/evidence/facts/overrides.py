@@ -1,7 +1,5 @@
 """Read what people decided about a step in place of the engine."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.common.json_values import mapping, text

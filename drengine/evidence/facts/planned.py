@@ -5,8 +5,6 @@ so a child cannot be left out when a run is sealed. The runbook is not checked a
 version's actions, since the plan may come from another version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final

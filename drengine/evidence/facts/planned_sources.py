@@ -1,7 +1,5 @@
 """Find the security domain and the backup that a run has used, by its plan."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ database settings and the estate's protection. So the facts and verdicts of thei
 same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Read how well the estate is protected, as a follow-up run found it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final

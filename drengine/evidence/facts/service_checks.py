@@ -1,7 +1,5 @@
 """Judge a company's own checks of its service: the commands with `checks_service: true`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -10,8 +10,6 @@ Steps run in parallel, so each moment counts once, for the first of these that a
 So a wait for an approver counts only for as long as nothing else was in progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum

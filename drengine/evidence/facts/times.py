@@ -10,8 +10,6 @@ the times. So is a listener's outage. Each time is that of the record which show
 can be later than the event, but not earlier. If others did the work, `outside_work` bounds it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace

@@ -4,8 +4,6 @@ It uses the engine's own `engine/core/fold`, so that a record which the engine w
 refused here, too. The records may arrive in portions of any size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

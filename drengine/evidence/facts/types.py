@@ -5,8 +5,6 @@ in a report comes from them. Times are milliseconds of the engine's clock, which
 a lab.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from enum import StrEnum

@@ -4,8 +4,6 @@ A run that did not recover shows neither number: the time until it was cancelled
 recovery time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -3,8 +3,6 @@
 The bundle is verified first, because it cannot be corrected there.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

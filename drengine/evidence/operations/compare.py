@@ -1,7 +1,5 @@
 """Compare the runs of a state directory: coverage of controls, differences and trends."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Ask the recovered HSM to sign the manifest of a bundle."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from drengine.azure.blocking_calls import run_in_loop

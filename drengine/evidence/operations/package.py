@@ -1,7 +1,5 @@
 """Verify an auditor's package, and add a sign-off to it."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Add a signed finding or attachment to a sealed bundle."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Verify an evidence folder, a sealed bundle, an incident's folder, or disclosed records."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

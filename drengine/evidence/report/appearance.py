@@ -1,7 +1,5 @@
 """Decide what the pages of a run's report show, and in which colour. The templates lay it out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

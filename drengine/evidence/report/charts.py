@@ -4,8 +4,6 @@ Positions are decided here, appearance in the templates. Nothing is shown by col
 kind of bar has a pattern, and each mark a shape and a label.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Compare runs with each other, and show which controls the runs have covered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Say what a recovery achieved and what is still open, in the same words wherever it is shown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """List a run's deviations from its plan for people, with repeats combined."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from drengine.common.traits import Trait

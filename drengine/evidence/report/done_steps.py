@@ -3,8 +3,6 @@
 In a rebuild, the rows are labelled with its five steps, which this module calls stages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from http import HTTPStatus

@@ -4,8 +4,6 @@ OSCAL knows only `satisfied` and `not-satisfied`. A property explains that "sati
 "supported by this run", not "compliant". Programs read only the state, so a lab satisfies nothing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import uuid

@@ -1,7 +1,5 @@
 """Summarize an incident from the facts of its runs, for its report and for `drengine verify`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace

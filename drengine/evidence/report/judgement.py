@@ -3,8 +3,6 @@
 To add a line to every display, yield it in `_list_remarks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

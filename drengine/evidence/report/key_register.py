@@ -1,7 +1,5 @@
 """List each key of an inventory with its type, dates, rotation and consumers."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """List the key URIs that instances had before the runs, and have after them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Say what serves after the loss of a region, and what waits for that region."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.estate.recovery.outcome import ProtectionFacts

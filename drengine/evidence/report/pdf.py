@@ -4,8 +4,6 @@ The profile PDF/A-3b is requested, but nothing checks the result. The same page 
 the same bytes.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """List who had a part in a run, and what each of them did."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Say what a run was about and what its steps read back, whatever its runbook is for."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from itertools import takewhile

@@ -4,8 +4,6 @@
 check, and `HsmReadiness` is the result. A gap is something that a check could not read.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace

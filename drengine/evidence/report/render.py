@@ -4,8 +4,6 @@ Every number comes from the facts. The same facts give the same bytes, since a v
 the report again and compares. No other module imports `jinja2`.
 """
 
-from __future__ import annotations
-
 import gc
 import re
 import textwrap

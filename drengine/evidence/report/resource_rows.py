@@ -1,7 +1,5 @@
 """List each instance with its databases after a recovery, and the consumers without their key."""
 
-from __future__ import annotations
-
 from drengine.estate.recovery.outcome import ProtectionFacts
 from drengine.estate.recovery.rows import (
     ON_PARTNER,

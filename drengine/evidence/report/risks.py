@@ -3,8 +3,6 @@
 The outage and its causes are no risks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Every sentence is built from the facts, for people who read only one page.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Name the resources that runs have changed or checked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Describe the times of a recovery, for the reports of a run and of an incident."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Say in two or three sentences what happened, with names and times. Every record begins so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

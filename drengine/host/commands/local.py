@@ -8,8 +8,6 @@ A command runs as long as its lock file is locked. Unlike a process id, a lock c
 for another process, and doesn't outlast a reboot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -29,6 +27,7 @@ from drengine.actions.action import CommandCall, CommandResult
 from drengine.common import shell
 from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import StepFailed, UnknownOutcome
+from drengine.common.files import is_present
 from drengine.common.system import try_lock
 from drengine.host.commands.needs import CommandSecrets
 from drengine.host.commands.supervisor import MAX_OUTPUT, Job
@@ -139,7 +138,7 @@ class LocalCommands:
 
     def was_started(self, name: str) -> bool:
         """Return whether a command with this name was ever started here."""
-        return self._path(name, "lock").exists()
+        return is_present(self._path(name, "lock"))
 
     def stored_result(self, name: str, start_id: str) -> CommandResult | None:
         """Return the result of that start of a command; None if it isn't stored here."""

@@ -4,8 +4,6 @@ A plan may come from another host, and its author chose the references. So the h
 command decides which references it reads.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -8,8 +8,6 @@ Standard input is a socket to drengine. A `Job` arrives on it as one line, and t
 it. A second line ends the command; a closed socket doesn't.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

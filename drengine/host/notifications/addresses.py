@@ -3,8 +3,6 @@
 An address contains no secret, only a reference to it: `env:NAME` or `file:PATH`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Make one attempt to send a message, in a separate process."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ It reads `{"address": …, "message": …}` from standard input, and prints a `S
 only the standard library, because twenty may start at once.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

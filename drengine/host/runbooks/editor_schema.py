@@ -1,7 +1,5 @@
 """Build the JSON Schema with which an editor checks runbooks and extensions."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names

@@ -4,8 +4,6 @@ A sub-runbook is searched for in the folder of the runbook that uses it, then am
 ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """List the shipped runbooks and those in a folder, by the situation that they are for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reduce a runbook's steps to the few boxes of an overview diagram."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from graphlib import TopologicalSorter
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Describe a runbook by its name or file, and write that as text, Markdown or Mermaid."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Find the errors in a runbook and its children, without inputs or a sign-in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -8,8 +8,6 @@ join, whose code they read to the approvers. Once two admitted people have appro
 key, the call also contains their approvals. Only these let it call the custodians.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final

@@ -8,12 +8,10 @@ matters, never its name or its source.
 A run follows the same chain, from the version that its record 0 names (`why_not_next`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.ceremony.documents.spoken_code import compare_words
 from drengine.common.errors import KitRefused
@@ -26,13 +24,13 @@ from drengine.engine.trust.trust_folder import ApproverRegister
 from drengine.kit.format.changes import losses, why_outdated
 from drengine.kit.format.version import OWNER, Content, People, Version, read_version
 
-Chain: TypeAlias = tuple[Version, ...]
+type Chain = tuple[Version, ...]
 """Consecutive verified versions, the newest last. It may start at any version.
 
 Each has the kit's id in `kit_id`. The newest one's number is `chain[-1].number`, not the length.
 """
 
-Skip: TypeAlias = Callable[[str, str], None]
+type Skip = Callable[[str, str], None]
 """A callback that receives the name of a file that is not used, and the reason."""
 
 # No message shows the words that the kit itself has: people would copy them from there.

@@ -1,7 +1,5 @@
 """Compare versions of a kit: describe the changes, and decide when a fingerprint is outdated."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -3,8 +3,6 @@
 The file says what is protected and how. It refers to secrets, but contains none.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ An approval signs the hash of its gate's request. The journal is a hash chain, s
 record 0, with the run's class, its trust folder, its HSMs and its backup container.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise

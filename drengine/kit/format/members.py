@@ -4,8 +4,6 @@ Each change returns new `People`, which owners then sign. Keys are retired, neve
 the trust folder still verifies earlier evidence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Sign and verify the kit's dated records, such as check results and the heads of journals."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from dataclasses import dataclass

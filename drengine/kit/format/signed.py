@@ -1,7 +1,5 @@
 """Read and write the kit's signed files: DSSE envelopes around canonical JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -57,5 +55,5 @@ def untrusted() -> Iterator[None]:
         yield
     except InputFileError as error:
         raise ValueError(error.message) from None
-    except (LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+    except LookupError, TypeError, AttributeError, OverflowError, RecursionError:
         raise ValueError("it is malformed, or was written by a newer drengine") from None

@@ -1,7 +1,5 @@
 """Define, sign and read a version of a kit: its configuration and people, as owners signed them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

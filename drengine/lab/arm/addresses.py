@@ -5,8 +5,6 @@ with each 202. Clients use the newest URL unchanged. The lab fills these parts w
 doesn't check them; whether the real service does is not known.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 

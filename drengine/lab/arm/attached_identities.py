@@ -1,7 +1,5 @@
 """The user-assigned identities that are attached to a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Private endpoint connections of an HSM, as its own resource provider shows them."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from typing import Any, Final

@@ -5,8 +5,6 @@ lab has no stacks, and accepts a PUT instead. A diagnostic setting needs a permi
 destination, and sends nothing. A storage account or an event hub must be in the HSM's region.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final

@@ -5,8 +5,6 @@ until the operation ends, and then 200: with the resource after a creation, othe
 Error codes are numeric strings, as in the recordings.
 """
 
-from __future__ import annotations
-
 import uuid
 from datetime import datetime
 from typing import Any, Final

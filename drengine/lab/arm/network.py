@@ -10,8 +10,6 @@ an undelete, a new HSM of the same name, or a PUT. The shapes of endpoints are f
 2023-12. Their error codes are from public reports, and the messages are the lab's own.
 """
 
-from __future__ import annotations
-
 import copy
 import ipaddress
 import uuid

@@ -3,8 +3,6 @@
 Private DNS zones are global. Everything else is regional, and unavailable while its region is lost.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ What Resource Manager or a global provider keeps is still available: resource gr
 assignments, the activity log and Resource Graph.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ by its body, and a PATCH by the resource that it would leave. `checkPolicyRestri
 refusal in advance. A resource group can be exempted from an assignment.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab.arm.extensions import merge_requested_tags

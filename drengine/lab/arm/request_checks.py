@@ -4,8 +4,6 @@
 Resource Manager's providers and of the HSM's own data plane.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import threading

@@ -4,8 +4,6 @@ The transitions are plain functions on a transaction, so that requests, jobs, th
 disasters all use the same ones. `arm.hsm` handles the requests.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from collections.abc import Sequence

@@ -13,8 +13,6 @@ the path, then `read`, `write`, `delete`, or the last segment of a POST and `act
 of the refusals are those of public reports.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ assignments of vaults; both take effect after `azure_role_delay`. `rights` decid
 may do in Resource Manager itself.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Iterable

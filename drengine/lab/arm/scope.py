@@ -5,8 +5,6 @@ unreadable subscription the operator has no role. Resource groups come from the 
 client's PUT; `resource_groups` deletes them.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Iterable

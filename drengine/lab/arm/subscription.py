@@ -3,8 +3,6 @@
 That is resource groups, user-assigned identities, regions and resource providers.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from typing import Any, Final

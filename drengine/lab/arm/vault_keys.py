@@ -3,8 +3,6 @@
 The shapes are those of the Microsoft.KeyVault specification, which lists only RSA and EC keys.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab.arm.resource import not_found

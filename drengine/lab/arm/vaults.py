@@ -8,8 +8,6 @@ A deleted vault is soft-deleted, and its name stays taken until it is purged. An
 its keys, access policies and firewall, but not its role assignments, locks or endpoint connections.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab.arm import connections, extensions, roles, scope

@@ -17,8 +17,6 @@ Permissions:
 - a user-delegation token never allows more than the roles of the principal that got its key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import unquote

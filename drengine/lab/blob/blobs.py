@@ -5,8 +5,6 @@ conditions, lease and immutability are checked here, in Azure's order, before an
 A copy is the exception: it checks neither the lease nor the permission to overwrite.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

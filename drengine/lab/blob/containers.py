@@ -7,8 +7,6 @@ A container's immutability policy and legal hold are set through Resource Manage
 don't affect the account's other containers. `routes` selects all other handlers.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable
 from typing import Any, Final

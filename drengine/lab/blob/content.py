@@ -9,8 +9,6 @@ Rules:
   document always points to bytes that belong to it.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from typing import Any, Final

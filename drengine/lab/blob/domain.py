@@ -10,8 +10,6 @@ Rules:
 - an account key or a signature never appears in a message.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from typing import Final

@@ -5,8 +5,6 @@ metadata then fails with 403, while plain listings and deletions still work. The
 cache, and checks only that the key version exists and is enabled, not the account's role on it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlsplit
 

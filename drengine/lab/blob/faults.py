@@ -1,7 +1,5 @@
 """The errors of blob storage that have a fixed message, by status and error code."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.lab.http_messages import LabFault

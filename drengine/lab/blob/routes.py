@@ -4,8 +4,6 @@ Method, `restype` and `comp` choose the operation, so three paths share one hand
 that finds it in a table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 from xml.etree import ElementTree as ET

@@ -10,8 +10,6 @@ Rules:
 - signatures are compared in constant time and never appear in a message.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

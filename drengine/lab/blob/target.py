@@ -12,8 +12,6 @@ Rules:
   the lease or writes to the blob.
 """
 
-from __future__ import annotations
-
 import uuid
 from dataclasses import dataclass
 from datetime import UTC, datetime

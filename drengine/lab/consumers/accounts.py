@@ -8,8 +8,6 @@ Rules:
   what happens if the old key can't be used.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Final
 

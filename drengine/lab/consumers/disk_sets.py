@@ -10,8 +10,6 @@ Rules:
 - while a change runs, the old key is listed in `previousKeys`.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Builds an estate's consumers other than SQL instances and servers."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab import service_documents

@@ -6,8 +6,6 @@ old key can't be used, the new key unwraps it, provided that it has the same mat
 service permits that.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 import uuid

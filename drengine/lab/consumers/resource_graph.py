@@ -25,8 +25,6 @@ The text search covers only resources that can name keys. Resources that the cal
 are left out silently, and everything is shown as it was `graph_lag` ago.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json
@@ -226,7 +224,7 @@ def _parse_paging(options: dict[str, Any]) -> tuple[int, int]:
         return 0, page_size
     try:
         return int(base64.b64decode(str(token), validate=True).removeprefix(b"row ")), page_size
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _bad_request("The $skipToken is not valid.") from None
 
 

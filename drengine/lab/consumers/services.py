@@ -10,8 +10,6 @@ Rules:
 - a Logic App never uses the key, and has no access to it.
 """
 
-from __future__ import annotations
-
 import base64
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The requests that administer an HSM: role definitions, role assignments and settings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

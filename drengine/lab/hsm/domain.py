@@ -12,8 +12,6 @@ An upload is encrypted to the HSM's exchange key: RSA-4096 with a self-signed ce
 `<hsm>.managedhsm.azure.net`. An HSM has one such key, which is destroyed after a successful upload.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import hashlib

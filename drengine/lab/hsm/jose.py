@@ -4,8 +4,6 @@ Only what the Managed HSM uses: `dir` and `RSA-OAEP-256` with `A256CBC-HS512` (R
 5.2), and the counter-mode KDF of SP 800-108 with HMAC-SHA512.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

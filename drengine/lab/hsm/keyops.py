@@ -1,12 +1,10 @@
 """The requests that use keys: wrap, unwrap, encrypt, decrypt, sign, verify, random bytes."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import secrets
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from cryptography.exceptions import InvalidSignature, InvalidTag
 from cryptography.hazmat.primitives import hashes
@@ -22,7 +20,7 @@ from drengine.lab.hsm.keysapi import KEY_NAME, VERSION, disabled_key_fault
 from drengine.lab.http_messages import LabFault, Response, hsm_fault
 from drengine.lab.service import LabCall, Route, hsm_routes
 
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 MAX_RANDOM_BYTES: Final = 128
 _TAG_BYTES: Final = 16
 _IV_BYTES: Final = 12
@@ -192,7 +190,7 @@ def _oct_decrypt(version: keystore.Version, body: Fields) -> Fields:
         if is_padded:
             unpadder = block_padding.PKCS7(128).unpadder()
             plaintext = unpadder.update(plaintext) + unpadder.finalize()
-    except (ValueError, InvalidTag):
+    except ValueError, InvalidTag:
         raise LabFault(400, "BadParameter", "Decryption failed.") from None
     return {"value": b64(plaintext)}
 
@@ -215,7 +213,7 @@ def _unwrap(version: keystore.Version, body: Fields) -> Fields:
         return _decrypt(version, body)
     try:
         key = aes_key_unwrap(_oct_key(version, body, "KW"), _decode_member(body, "value"))
-    except (ValueError, InvalidUnwrap):
+    except ValueError, InvalidUnwrap:
         raise LabFault(400, "BadParameter", "Decryption failed.") from None
     return {"value": b64(key)}
 

@@ -1,7 +1,5 @@
 """The requests that manage keys: create, import, read, change, delete, back up one."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets
@@ -146,7 +144,7 @@ def _import(call: LabCall) -> Response:
     kty = keystore.KINDS.get(str(jwk.get("kty")).removesuffix("-HSM"))
     try:
         material = _material_from_jwk(jwk, kty)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise LabFault(400, "BadParameter", "key must be a JWK with its private parts.") from None
     requested = {**body, "key_ops": jwk.get("key_ops")}
     version = keystore.new_version(kty or "", material, call.tx.now_ms, body=requested)
@@ -428,7 +426,7 @@ def _restore(call: LabCall) -> Response:
     try:
         compact = unb64(str(call.request.json_object().get("value"))).decode()
         document = json.loads(open_direct(compact, _backup_protection_key(call, hsm)))
-    except (JoseError, ValueError):
+    except JoseError, ValueError:
         binding = "geography and subscription" if state.is_vault(hsm) else "security domain"
         raise LabFault(
             400, "BadParameter", f"The backup does not open with this one's {binding}."

@@ -6,12 +6,10 @@ times and tags survive backup and restore. Host names aren't stored with a key; 
 to each response.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
@@ -47,8 +45,8 @@ DEFAULT_OPS: Final = {
 KINDS: Final = {name: f"{kty}-HSM" for kty in ("RSA", "EC", "oct") for name in (kty, f"{kty}-HSM")}
 """The stored key type by requested type: the service turns every key into an HSM key."""
 
-Version: TypeAlias = dict[str, Any]
-KeyDocument: TypeAlias = dict[str, Any]
+type Version = dict[str, Any]
+type KeyDocument = dict[str, Any]
 
 
 def document_key(hsm: str, name: str) -> str:

@@ -15,8 +15,6 @@ Rules:
 - the authentication challenge comes before the firewall.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from collections.abc import Sequence

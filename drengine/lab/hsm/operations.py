@@ -14,8 +14,6 @@ so that only an HSM of the same domain can decrypt them) and, written last, `com
 digest of the manifest. A folder without a matching `complete` is not a backup.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import hashlib
 import hmac

@@ -6,8 +6,6 @@ written in one region reach the others after the replication lag; until then the
 see the previous state. Security domain, settings and the phase of an HSM have no lag.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ restores and external keys are newer and come from the documentation. Permission
 assignments at `/`, `/keys` and `/keys/{name}`. An administrator of the HSM may not use keys.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from typing import Any, Final

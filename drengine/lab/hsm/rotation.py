@@ -5,8 +5,6 @@ Each new version, each change of the policy and each restore schedules the rotat
 does nothing if its due time is no longer the one stored with the key.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """All routes and jobs of the Managed HSM data plane."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.lab.hsm import adminapi, keyops, keysapi, operations, rotation, securitydomain, state

@@ -4,8 +4,6 @@ An HSM has a single security-domain operation: after provisioning, either the fi
 or one upload activates it. Both `pending` URLs report the state of that operation.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any, Final
@@ -98,7 +96,7 @@ def _parse_certificate(jwk: Any) -> x509.Certificate:
     try:
         certificate = x509.load_der_x509_certificate(base64.b64decode(jwk["x5c"][0]))
         key = certificate.public_key()
-    except (KeyError, IndexError, TypeError, ValueError):
+    except KeyError, IndexError, TypeError, ValueError:
         raise LabFault(400, "BadParameter", "x5c must hold an X.509 certificate.") from None
     if not isinstance(key, rsa.RSAPublicKey) or key.key_size < MIN_KEY_BITS:
         raise LabFault(400, "BadParameter", "Only RSA certificates of 2048 bits or more wrap.")

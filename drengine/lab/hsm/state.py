@@ -4,8 +4,6 @@ The document of kind `hsm`, under the lower-cased name, holds the state of an HS
 Its Azure resource (kind `arm.hsm`) holds everything else.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from typing import Any, Final

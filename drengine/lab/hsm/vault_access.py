@@ -4,8 +4,6 @@ Permissions come from the vault's access policies, or from Resource Manager role
 has `enableRbacAuthorization`. The grants of the other model are ignored. Both may name a group.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab import entra

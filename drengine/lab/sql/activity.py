@@ -4,8 +4,6 @@ Both transitions are made only here, so that every change of a database's state 
 activity log and in the lab's call log.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 from urllib.parse import urlencode

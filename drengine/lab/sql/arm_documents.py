@@ -4,8 +4,6 @@ The members follow recorded responses: what Azure leaves out is left out here to
 service-managed key has no thumbprint, a protector never shows one).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from drengine.lab.azure_regions import region_key

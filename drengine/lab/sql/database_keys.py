@@ -10,8 +10,6 @@ Rules:
   costs one failed call and not one for each database.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable
 from dataclasses import dataclass, field

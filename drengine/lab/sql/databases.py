@@ -4,8 +4,6 @@ Re-evaluation brings a database online after the auto-heal window. Its DEK is re
 by the key that wrapped it or by another linked key of the same material.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from contextlib import suppress

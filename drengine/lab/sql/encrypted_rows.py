@@ -10,8 +10,6 @@ Rules:
   same rows.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
@@ -62,7 +60,7 @@ def decrypt_rows(dek: bytes, database: str, rows: list[dict[str, Any]]) -> list[
             nonce, ciphertext = sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:]
             text = cipher.decrypt(nonce, ciphertext, _associated_data(database, row["id"]))
             decrypted.append({"id": row["id"], "text": text.decode()})
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise WrongKey(f"the key does not open the rows of {database}") from None
     return decrypted
 

@@ -11,8 +11,6 @@ Rules:
 - a group's instances link the same keys, and the secondary has replicas.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from typing import Any, Final

@@ -4,8 +4,6 @@ A group is one document; each region sees it with its own role. Failover swaps t
 roles; the databases stay where they are, because both members have them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.lab import activity_log

@@ -4,8 +4,6 @@ A failure may reach the client at once, as an HTTP status, or later inside the b
 a poll that is itself a 200. Both use the same code and text, so both come from here.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

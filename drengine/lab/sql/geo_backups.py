@@ -4,8 +4,6 @@ A database's newest geo-backup is an hour older than its outage, or than now. It
 protected the database then. Its rows are the database's own, because the lab's rows never change.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.lab.http_messages import LabFault, Response, json_response

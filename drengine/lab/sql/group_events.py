@@ -3,8 +3,6 @@
 A target names a group; without one, the event hits the first group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Managed instances can't be deleted through the API.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Any, Final
 

@@ -15,8 +15,6 @@ Rules:
 - an instance has one scheduled check at a time: a job with an outdated due time does nothing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

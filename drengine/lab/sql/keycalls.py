@@ -10,8 +10,6 @@ Rules:
   with `outage`, because SQL treats the two differently.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Collection

@@ -5,8 +5,6 @@ and unwraps with it. As in Azure, an invalid name or request is refused at once,
 with the key itself is reported in the body of a poll.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.lab.http_messages import Response, json_response

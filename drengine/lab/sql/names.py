@@ -3,8 +3,6 @@
 Nothing here reads the store or the clock.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from dataclasses import dataclass

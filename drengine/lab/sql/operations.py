@@ -10,8 +10,6 @@ Rules:
   runs a second time after a kill does no harm.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -11,8 +11,6 @@ Rules:
 - all databases of an instance change in one transaction, together with the protector.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The routes and jobs of SQL Managed Instances and SQL Database servers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.lab.arm.extensions import TAGS_PATH

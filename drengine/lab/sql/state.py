@@ -10,8 +10,6 @@ Rules:
 - the service-managed key has no document: every instance has it.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from typing import Any, Final

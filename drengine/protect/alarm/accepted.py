@@ -4,8 +4,6 @@ An id accepts what it named when it was first applied, and only while that lasts
 neither another cause, nor a further consumer, nor the same loss after a repair.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from drengine.present.outages import OutageKind, TenantOutage, name_of

@@ -4,8 +4,6 @@ Each list of addresses has a file of its own, because a run with other addresses
 mark an alarm as sent. A new file starts from the newest one of the same scope.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from dataclasses import replace

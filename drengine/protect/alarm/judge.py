@@ -4,8 +4,6 @@ An alarm ends only when its consumers were read again. Whatever rests on a faile
 silent store, is reported only after a second scan has confirmed it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import chain

@@ -1,7 +1,5 @@
 """Apply a scan to the watchers' memory, and decide what follows from that. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Put the alarm's news into words: first what is at stake and by when, last the command. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

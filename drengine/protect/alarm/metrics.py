@@ -4,8 +4,6 @@ The outages are the open incidents, so one whose consumers are unread keeps its 
 is a series, because Alertmanager notifies only of new labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

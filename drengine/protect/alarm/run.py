@@ -1,7 +1,5 @@
 """Run the alarm once: scan, compare with the earlier runs, and notify people of a change."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

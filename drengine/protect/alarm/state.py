@@ -1,7 +1,5 @@
 """Hold what one run of the alarm leaves for the next. It has no address and no secret."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Plan and drive the runbook of the daily check. A failure becomes a finding, never an open run."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final

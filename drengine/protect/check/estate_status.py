@@ -1,7 +1,5 @@
 """Read from the kit what `status` shows: the last check, and recoveries on other machines."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -3,8 +3,6 @@
 Nothing here reads Azure; `job_roles` does that.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field

@@ -4,8 +4,6 @@ They concern its people, its kit, its configuration, the company's signed runboo
 database of its fleet.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Find the former production HSMs that still serve consumers, as after a region has returned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

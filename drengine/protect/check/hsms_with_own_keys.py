@@ -3,8 +3,6 @@
 They keep their backups whatever was accepted, because nothing else has those versions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A role that a job has through a group isn't seen, so the check never says that the roles are fine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ at the HSM by hand, or that the production HSM is lost. The check stores what it
 and every machine then withholds the task for as long as that lasts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -37,7 +35,7 @@ def find_needed_hsms(kit: Kit, sign_in: SignIn, check: ReadinessCheck) -> dict[s
     try:
         with open_index(kit.home, kit) as index:
             hsms = list_hsms_to_delete(all_tasks(index)) - {check.hsm.lower()}
-    except (DrError, OSError):
+    except DrError, OSError:
         return earlier
     needed = {}
     for hsm in sorted(hsms):

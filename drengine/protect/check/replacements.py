@@ -3,8 +3,6 @@
 It isn't the production HSM, but whatever was encrypted since it was created may need its keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Report each HSM that consumers point to, and that the kit doesn't know. It gets no backup."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from drengine.actions.key_use.key_users import find_users

@@ -1,7 +1,5 @@
 """List or send the unsent notifications of a state directory."""
 
-from __future__ import annotations
-
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
 from drengine.kit.options import KitOptions

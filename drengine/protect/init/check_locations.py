@@ -1,7 +1,5 @@
 """Check the locations of the kit and of the backups before anything is written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from http import HTTPStatus

@@ -3,8 +3,6 @@
 A default is never written to `drengine.yaml`, so that reports can tell it from a choice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial

@@ -7,8 +7,6 @@ A trust folder or register may be outdated, and no one has signed it. So it neve
 and never lets a new key sign as an owner or operator.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,13 +1,11 @@
 """Find the HSM, its standby, backups and consumers in Azure. Nothing is changed there."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.addresses import hsm_name
@@ -28,10 +26,8 @@ from drengine.protect.init.request import Setup
 from drengine.protect.readiness.take_inventory import InventoryRequest, write_inventory
 from drengine.recover.planner.restore_options import read_restore_options
 
-T = TypeVar("T")
 
-
-def read_azure(
+def read_azure[T](
     setup: Setup,
     what: str,
     work: Callable[[SignedIn], Awaitable[T]],

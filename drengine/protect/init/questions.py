@@ -1,7 +1,5 @@
 """Ask for the settings of a first `init` that were neither given nor found in Azure."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The options, questions and result of `init`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

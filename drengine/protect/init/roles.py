@@ -4,8 +4,6 @@ The custom roles of the operator and the daily job come from what their actions 
 permission that the operator or the HSM's identity lacks is reported with a command that grants it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from pathlib import Path

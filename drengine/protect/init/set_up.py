@@ -3,8 +3,6 @@
 `set_up` has the main path. Whatever an owner signs, `finish` then writes the local files.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Apply what operators have accepted in the kit to a probe's reading. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypedDict

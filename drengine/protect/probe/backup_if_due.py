@@ -3,8 +3,6 @@
 It runs every two minutes, so it reads only the probe's files until a backup is missing.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from drengine.common.errors import InputFileError

@@ -4,8 +4,6 @@ Such a version is lost with the HSM, and its databases with it. The probe only r
 `check --if-due` then takes the backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, TypedDict

@@ -4,8 +4,6 @@ Only a consumer that this probe has read can raise an alarm, because the others 
 changed or deleted since the inventory. `history` decides how long its loss lasts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

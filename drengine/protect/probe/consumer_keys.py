@@ -5,8 +5,6 @@ every minute would use up Azure's limits, such as 800 reads of storage accounts 
 they take turns, and their responses are kept for the next probes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Convert the state file of an earlier release's probe, so that nothing is reported twice. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 A missing or damaged file counts as absent: at worst, a message is then sent again.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time
@@ -12,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.common.canonical_json import as_record, digest
 from drengine.common.files import write_whole
@@ -54,9 +52,6 @@ class ExtraCheck:
     """When `check --if-due` last started a check."""
 
     began_ms: int = 0
-
-
-_Stored = TypeVar("_Stored", ProbeTarget, ProbeState, ExtraCheck)
 
 
 def target_file(home: Home, options: KitOptions) -> Path:
@@ -105,7 +100,9 @@ def read_healthy_ms(home: Home, hsm: str, inventory: Inventory) -> int:
     return 0
 
 
-def load(path: Path, kind: type[_Stored]) -> _Stored | None:
+def load[Stored: (ProbeTarget, ProbeState, ExtraCheck)](
+    path: Path, kind: type[Stored]
+) -> Stored | None:
     """Return the content of a file; None if it is missing or damaged."""
     with suppress(OSError, ValueError, TypeError, AttributeError):
         document = dict(json.loads(path.read_bytes()))

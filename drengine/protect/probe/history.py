@@ -4,8 +4,6 @@ The next daily inventory records the broken state as the normal one. So the hist
 lost, and the absence of a difference from the inventory proves nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass
 from typing import Final

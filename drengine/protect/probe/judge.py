@@ -3,8 +3,6 @@
 `protect.incidents` then decides which messages that needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ The last known versions are read first. Then some consumers are asked for their 
 whose turn it is, and those whose version is unusable. No request depends on the HSM's other keys.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Sequence

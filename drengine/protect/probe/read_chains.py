@@ -3,12 +3,10 @@
 Each read has its own time limit, so that one which hangs hides nothing that the others show.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.access.read_access import describe_instance, read_consumer, with_identities
 from drengine.actions.access.read_hsm import read_keys, read_roles
@@ -40,8 +38,6 @@ from drengine.protect.probe.consumer_keys import PER_TURN, STEP_SECONDS, Watched
 from drengine.protect.probe.history import list_removed
 from drengine.protect.probe.state import ChainHistory
 from drengine.recover.planner.read_keys import try_read
-
-_T = TypeVar("_T")
 
 _ROLE_SECONDS: Final = 16.0
 """Each key's roles take a request, and an HSM serves five of those in a second."""
@@ -173,7 +169,7 @@ class ChainReader:
     def _history(self, consumer_id: str) -> ChainHistory:
         return self.histories.get(consumer_id.lower(), {})
 
-    async def _in_time(self, read: Awaitable[_T], late: _T, seconds: float = STEP_SECONDS) -> _T:
+    async def _in_time[T](self, read: Awaitable[T], late: T, seconds: float = STEP_SECONDS) -> T:
         """Return what was read in time. Only what waits between its requests ends as `late`."""
         seconds = min(seconds, self.ends_at - time.monotonic())
         with ReadLimit(seconds - _RETURN_SECONDS, try_seconds=None).applying():

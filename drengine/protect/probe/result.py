@@ -1,7 +1,5 @@
 """Put a probe's result into words, with its deadline and what to do. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Run one probe: read Azure, compare with the earlier probes, and notify people of a change."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Collection
@@ -316,7 +314,7 @@ def _load_inventory(path: str) -> Inventory:
     """Return the inventory in a file; empty if there is none, or it was removed or damaged."""
     try:
         return parse_inventory(Path(path).read_bytes(), path) if path else {}
-    except (OSError, InputError):
+    except OSError, InputError:
         return {}
 
 

@@ -1,7 +1,5 @@
 """Hold what one probe has found, and what the earlier ones have found and reported."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

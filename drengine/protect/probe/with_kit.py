@@ -1,7 +1,5 @@
 """The parts of a probe that need the kit: finding the production HSM, and notifying people."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 

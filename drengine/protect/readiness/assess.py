@@ -1,7 +1,5 @@
 """Assess each HSM from this machine's runs and its kits, and accept findings: `drengine ready`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Check whether the standby of an HSM has the newest version of every key that is in use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

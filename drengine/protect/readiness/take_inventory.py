@@ -1,7 +1,5 @@
 """Take an inventory of an HSM and its consumers, and write it to a file."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Sequence

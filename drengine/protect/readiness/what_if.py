@@ -4,8 +4,6 @@ The check stores the table in the kit, and reports the recovery options that no 
 table shows the check's other findings as risks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Sign a recovery plan with a review statement, and check whether that approval is still valid."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Build the recovery plan from verified parts of the kit, and write its files and its card."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

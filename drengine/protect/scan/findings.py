@@ -3,8 +3,6 @@
 The causes are those of `diagnose`, and the dates follow the daily check's rules.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Find the failover groups that wouldn't survive the loss of a region. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

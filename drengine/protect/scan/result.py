@@ -1,7 +1,5 @@
 """Hold the result of a scan, as the screen, the page and `-o json` show it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum

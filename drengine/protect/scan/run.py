@@ -1,7 +1,5 @@
 """Scan a tenant: read it, and judge it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Sum a scan up for its first screen and its page: verdict, rules, coverage and impact. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

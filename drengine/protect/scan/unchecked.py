@@ -1,7 +1,5 @@
 """Say what a scan couldn't check, and which role or option would help. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 

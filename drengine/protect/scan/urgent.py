@@ -1,7 +1,5 @@
 """Say what the reader of a scan must know first in an outage, on its page and its screen. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from drengine.common.text import format_count

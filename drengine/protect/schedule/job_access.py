@@ -1,7 +1,5 @@
 """Read from Azure what the scheduled jobs must reach, and derive the roles of their identities."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn

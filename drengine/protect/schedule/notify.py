@@ -1,7 +1,5 @@
 """Notify the addresses of `drengine.yaml` of a job's findings, or send them a test message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

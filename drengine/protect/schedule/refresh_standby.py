@@ -1,7 +1,5 @@
 """Refresh the standby under the kit's standing approval: the second scheduled job."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Write the jobs of `drengine scan --schedule`, from the templates of the daily check's jobs."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Each has its approver's own signature, which the refresh's gate verifies again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Each job is one shell script, which systemd, cron or GitHub Actions starts. `tem
 has the files and the commands.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Notice that `recover` was given other inputs than the run that it continues was planned with."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from pathlib import Path

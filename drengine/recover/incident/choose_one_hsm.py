@@ -1,7 +1,5 @@
 """Read and plan what `recover` needs to bring all consumers onto one of two HSMs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Find another machine's incidents in the folder with its journal copies (`--copy-to`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import TemporaryDirectory
 

@@ -1,7 +1,5 @@
 """Find the runs of this machine that fail groups over, and belong to no HSM's incident."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Plan and start the runs after a recovery: late switches, and restoring the protection."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.common.canonical_json import Json

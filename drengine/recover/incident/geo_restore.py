@@ -4,8 +4,6 @@ An instance needs one if it is lost without a partner, if SQL refuses its key, o
 databases didn't arrive in a failover. Each source has a run of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress

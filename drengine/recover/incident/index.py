@@ -5,8 +5,6 @@ that also has the kit's signed copies, so `read_run`, `read_facts` and `read_sou
 run of the index, wherever it ran.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace

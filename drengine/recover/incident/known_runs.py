@@ -1,7 +1,5 @@
 """Read the runs that `recover` may continue, from this machine and the kit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -5,8 +5,6 @@ stopped run is cancelled only once the operator starts the triage, so after a no
 still be resumed. A rebuild in a region without capacity is replaced in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Warn of what a switch between two HSMs leaves behind. It moves consumers, and copies nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

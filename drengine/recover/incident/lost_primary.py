@@ -1,7 +1,5 @@
 """Read what follows the failover of a lost primary: a forced one if it failed, or a failback."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@
 The functions that may start or drive a run return whether the session continues.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.common.read_once import RESPONSES, reading_once

@@ -1,7 +1,5 @@
 """Offer to cancel the planned work that has reserved a failover group of an incident."""
 
-from __future__ import annotations
-
 from drengine.actions.registry import REGISTRY
 from drengine.common.ids import RunId
 from drengine.driver.create_run import reserved_targets

@@ -1,7 +1,5 @@
 """Find out whether the production HSM has failed again since it was recovered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 

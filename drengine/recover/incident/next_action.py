@@ -4,8 +4,6 @@ The decision depends only on the runs that exist, so it is the same after a cras
 machine. There is no state file that could disagree with the journals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Final

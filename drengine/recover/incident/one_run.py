@@ -1,7 +1,5 @@
 """Start, drive or cancel one run of a recovery, and ask about consumers without a key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from drengine.common.errors import DrError, Locked

@@ -1,7 +1,5 @@
 """Find the open runs that repair vaults. Every `recover` looks for them first."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

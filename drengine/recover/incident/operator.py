@@ -1,7 +1,5 @@
 """Define what a recovery asks of the person or script that runs `recover`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from typing import Protocol

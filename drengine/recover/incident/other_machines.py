@@ -1,7 +1,5 @@
 """Give the plan of a follow-up run what the incident's runs on other machines have learned."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Write the auditor's package: the record, the report and each run's bundle, signed as a whole."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """Decide what the report of an incident says. `templates/report/incident.html.j2` lays it out."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 The record is outside the sealed bundles, because sign-offs and corrective actions come later.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The stage follows from the journals and from Azure. Nothing else is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The folder can be written again at any time. Sealed bundles are only ever added to it.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
@@ -421,7 +419,7 @@ def _remove_unsealed(run_folder: Path) -> None:
     listing = list_files(run_folder)
     try:
         checksums = read_sums(read_bounded(run_folder / SUMS, MAX_DOCUMENT_BYTES))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     if FOLDER.facts not in checksums:  # someone else's checksums
         return

@@ -1,7 +1,5 @@
 """Fit geo-restores into an HSM's incident: before its recovery can end, or before its follow-up."""
 
-from __future__ import annotations
-
 from drengine.common.ids import RunId
 from drengine.estate.recovery.refused_switch import list_refusing_instances
 from drengine.recover.incident.geo_restore import (

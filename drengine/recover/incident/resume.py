@@ -1,7 +1,5 @@
 """Continue an open run of a recovery, or ask whether to cancel it if there is a reason to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ A process drives one run at a time. So it leaves each run once Azure has all its
 follows the runs to their ends afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto

@@ -3,8 +3,6 @@
 `main_loop` works on a session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

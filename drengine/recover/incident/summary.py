@@ -1,7 +1,5 @@
 """Describe incidents and their manual tasks in the same terms for every command and machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

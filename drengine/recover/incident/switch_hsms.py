@@ -3,8 +3,6 @@
 This is needed when a lost region returns. `choose_one_hsm` reads Azure and builds the requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 

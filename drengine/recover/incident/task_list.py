@@ -1,7 +1,5 @@
 """Open the manual tasks of this machine and the kit for `drengine actions`, and change them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace

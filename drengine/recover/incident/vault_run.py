@@ -1,7 +1,5 @@
 """Plan the one run that repairs a vault, or cancel the open one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.common.errors import Locked

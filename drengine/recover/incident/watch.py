@@ -4,8 +4,6 @@ Which runs form an incident, and when it has ended, follows from what an operato
 people who can only write to the kit can't change it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ All of this can be repeated after a crash, and a failure is only a warning. The 
 reports are imported on use, because they load Jinja, which `recover` needs only after a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -8,8 +8,6 @@ The HSM of a cancelled run is a candidate, too. It is the default as long as tha
 explains it. Once people have worked on it, it counts as somebody else's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final

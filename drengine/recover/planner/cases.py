@@ -4,8 +4,6 @@
 returns the runbooks that can be started, or else says why there are none and what to do instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto

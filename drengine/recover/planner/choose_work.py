@@ -5,8 +5,6 @@ may change the answer. A store that is named by an option or an outage leads onl
 group, and a group leads nowhere, so the command always ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto

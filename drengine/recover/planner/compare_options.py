@@ -1,7 +1,5 @@
 """Compare the recovery options by the keys that they restore and by their time, and choose one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Decide which consumers a recovery option leaves without a key, and how certain that is. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import astuple, dataclass, replace
 

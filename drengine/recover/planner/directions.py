@@ -1,7 +1,5 @@
 """List the ways to go on when two HSMs have the same keys, or a lost region is back. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Nothing is read from Azure: each runbook is planned with placeholders for its inputs and discovery.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

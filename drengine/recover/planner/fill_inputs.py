@@ -4,8 +4,6 @@ The user's inputs come first, then earlier runs, files and Azure. `resolve_input
 rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Find inventories and security domains by their content: in folders, and in earlier runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The command then shows the result, and `plan_request` prepares the plan of the chosen option.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

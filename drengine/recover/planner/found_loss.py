@@ -1,7 +1,5 @@
 """Collect what `recover` has found about a loss, for the plan and the incident's report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

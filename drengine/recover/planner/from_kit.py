@@ -1,7 +1,5 @@
 """Give `recover` what the kit knows about the lost HSM."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Final

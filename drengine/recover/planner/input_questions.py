@@ -1,7 +1,5 @@
 """Word the question for an input: why it is asked, its numbered choices, and its default."""
 
-from __future__ import annotations
-
 from statistics import multimode
 
 from drengine.actions.lookup.origins import read_modified_ms

@@ -1,7 +1,5 @@
 """Find the key versions in use that a standby or a backup lacks. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Confirm that a region is lost, and find what is down if the HSM has a second one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import cast

@@ -1,7 +1,5 @@
 """Replace the planning values on a path of steps with what the owner's own runs have measured."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Explain why the search of `recover` has found no backup that can be restored."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Find the needed keys that a working HSM can't serve, and say how to get each back. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

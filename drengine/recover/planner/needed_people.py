@@ -1,7 +1,5 @@
 """Name the approvers and custodians that a recovery option needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context

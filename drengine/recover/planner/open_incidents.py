@@ -4,8 +4,6 @@ Azure doesn't show that a working HSM was never protected after its recovery, or
 second HSM into service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -3,8 +3,6 @@
 A recovery option is a shipped runbook. `cases.py` decides which of them are offered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property

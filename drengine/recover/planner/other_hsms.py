@@ -1,7 +1,5 @@
 """Find the other HSMs with the same keys that consumers use. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Let an examination of `recover` ask `choose_work` whether another outage comes first."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NoReturn
 

@@ -3,12 +3,10 @@
 This is the last step of `recover` before the planner. The steps before it are in `find_options`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, fields, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.follow_up.closing_backup import FOUND_CONTAINER
 from drengine.actions.hsm.create import firewall
@@ -75,8 +73,6 @@ from drengine.runs.plans.from_kit import (
 )
 from drengine.runs.plans.make_plan import PlanRequest
 from drengine.runs.status.failed_failovers import find_failed_groups
-
-T = TypeVar("T", PlanProposal, RecoveryDocuments)
 
 _COMPROMISED: Final = "compromised_versions"
 _CREATE_EARLY: Final = "create_early"
@@ -543,7 +539,7 @@ def _earlier_standbys(situation: RecoverySituation) -> Iterator[str]:
             )
 
 
-def _working_copy(original: T) -> T:
+def _working_copy[T: (PlanProposal, RecoveryDocuments)](original: T) -> T:
     """Return a copy with its own lists and dicts, so that the situation stays unchanged."""
     copies = {field.name: copy(getattr(original, field.name)) for field in fields(original)}
     return replace(original, **copies)

@@ -4,8 +4,6 @@ An invalid input is refused before the next question. If no one can be asked, an
 command from `retry_command`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise

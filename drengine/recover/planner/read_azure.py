@@ -1,10 +1,8 @@
 """Read the state of lost HSMs, their standbys and their consumers. Nothing is changed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from drengine.actions.access.read_network import read_endpoint_faults
@@ -55,8 +53,6 @@ from drengine.recover.planner.read_keys import read_needed_keys, try_read
 from drengine.recover.planner.stranded_consumers import Stranded, find_stranded
 from drengine.runbook.types.plan import CloudIdentity
 from drengine.runs.history.recoveries import KnownRun
-
-T = TypeVar("T")
 
 _LOG_DAYS: Final = 14
 """A loss that was noticed later than this is no longer an incident."""
@@ -638,7 +634,7 @@ async def read_orphaned_groups(
     return [group for group in groups if is_orphaned(group)]
 
 
-async def read_entries(read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:
+async def read_entries[T](read: Awaitable[Listing[T]], unread: list[str]) -> list[T]:
     """Return the entries of a listing, or none if it fails. Append each failure to `unread`."""
     listing = await try_read(read, Listing(), unread)
     unread += map(gap_text, listing.gaps.values())

@@ -1,7 +1,5 @@
 """Read the chain from each consumer of a listed HSM to its key, and who has broken it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

@@ -1,9 +1,7 @@
 """Read the needed keys of an HSM, for `recover` and the probe. Nothing is changed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.lookup.find_hsm import TIMEOUT_SECONDS
 from drengine.azure.ports import Cloud
@@ -12,8 +10,6 @@ from drengine.common.gather import each
 from drengine.common.read_limit import read_timeout
 from drengine.estate.azure_resources import HsmResource, KeyVersion
 from drengine.recover.planner.needed_keys import KeyReading, NeededKey
-
-T = TypeVar("T")
 
 _AT_ONCE: Final = 16
 
@@ -66,7 +62,7 @@ async def read_versions(
     return versions
 
 
-async def try_read(read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
+async def try_read[T](read: Awaitable[T], otherwise: T, unread: list[str], seconds: float = 0) -> T:
     """Return the result of a read, or `otherwise` after an `AzureError` or a timeout.
 
     Parameters:

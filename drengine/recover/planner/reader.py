@@ -1,10 +1,7 @@
 """Run the reads of `recover`, each in a session that can't change anything."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from drengine.azure.blocking_calls import run_in_loop
 from drengine.common.addresses import NamedKeyStore
@@ -18,8 +15,6 @@ from drengine.recover.planner.find_documents import RecoveryDocuments
 from drengine.recover.planner.options import AzureState
 from drengine.recover.planner.read_azure import search_losses
 from drengine.recover.planner.restore_options import RestoreOptions, read_restore_options
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -60,7 +55,7 @@ class AzureReader:
     sign_in: SignIn
     reporter: Reporter
 
-    def read(
+    def read[T](
         self,
         hsm: str,
         read: Callable[[SignedIn], Awaitable[T]],

@@ -1,7 +1,5 @@
 """Read what Azure shows now of the instances that have refused a switch, or were replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -5,13 +5,11 @@ the start. So it gives the same plan as that `--input` or `--files`. Likewise, a
 be planned is ruled out, and a person then sees the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from drengine.actions.rules.target import INSTEAD_OF_ADOPTING
 from drengine.ceremony.domain_file import split_reference
@@ -54,8 +52,6 @@ from drengine.recover.planner.reader import EarlierReads
 from drengine.runs.plans.incident_time import with_utc_date
 from drengine.runs.plans.inputs_file import with_paths
 
-T = TypeVar("T")
-
 _CHECKED_BY_PLANNING: Final = ("container_url", "target_container_url", "backup")
 """Inputs for which only Azure shows whether an answer is right."""
 
@@ -96,7 +92,7 @@ class InputResolver:
         request = self.request
         self._may_choose_again = request.is_attended and not (request.way or request.candidate)
 
-    def resolve(
+    def resolve[T](
         self,
         show: Callable[[RecoverySituation], None],
         plan: Callable[[RecoverySituation, Recovery], T],
@@ -121,7 +117,7 @@ class InputResolver:
                     recovery.request, about=self.request.about, beside=self.request.beside
                 )
                 planned = plan(situation, replace(recovery, request=request))
-            except (InputsMissing, InputFileError):
+            except InputsMissing, InputFileError:
                 raise
             except (InputError, AzureError, GuardError) as error:
                 if not isinstance(error, GuardError) and self._ask_again(error):

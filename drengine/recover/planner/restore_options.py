@@ -3,13 +3,11 @@
 The backup container may be private, or may have lost its region. Nothing is changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from drengine.actions.backups.obstacles import find_account_under_lost_key
@@ -43,8 +41,6 @@ from drengine.recover.planner.missing_backup import (
 )
 from drengine.recover.planner.read_azure import read_entries
 from drengine.recover.planner.read_keys import try_read
-
-T = TypeVar("T")
 
 _ENDPOINT_TIMEOUT_SECONDS: Final = 30.0
 _BRIEF_SEARCH_SECONDS: Final = 15.0
@@ -298,7 +294,7 @@ async def _pass_over_lost_key(
             del folders_by_url[url]
 
 
-async def read_either_endpoint(
+async def read_either_endpoint[T](
     cloud: Cloud, url: str, read: Callable[[str], Awaitable[T]], lost_region: str = ""
 ) -> tuple[str, T | None]:
     """Read a container or account, at its secondary endpoint if the primary doesn't respond.
@@ -337,7 +333,7 @@ async def _may_have_secondary(cloud: Cloud, url: str) -> bool:
     return True
 
 
-async def _with_timeout(url: str, read: Awaitable[T]) -> T:
+async def _with_timeout[T](url: str, read: Awaitable[T]) -> T:
     """Return the result of a read, or raise a transient `AzureError` if it takes too long."""
     try:
         async with asyncio.timeout(_ENDPOINT_TIMEOUT_SECONDS):

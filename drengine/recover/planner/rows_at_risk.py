@@ -1,7 +1,5 @@
 """List the consumers that a loss affects, with their databases, for the screen of options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from drengine.actions.key_use.instances import short_name

@@ -3,8 +3,6 @@
 During a restore it doesn't respond, and during an undelete it may be in no list.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from drengine.common.errors import AzureError, GuardError

@@ -3,8 +3,6 @@
 The refusals come first, then the warnings. Each tells the user what to do instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final

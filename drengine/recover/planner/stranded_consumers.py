@@ -1,7 +1,5 @@
 """Find the consumers that an earlier recovery left on a lost HSM, and say how to switch them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 

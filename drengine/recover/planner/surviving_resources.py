@@ -1,7 +1,5 @@
 """Give a new HSM a resource group and an identity that don't depend on the lost region."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The activity log also has the entries of earlier outages, so no time is inferred
 the last proof of health. A backup folder is no such proof, because it may be a replacement's.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from drengine.common.times import HOUR_MS, instant_ms, utc_seconds, utc_text

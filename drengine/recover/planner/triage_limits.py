@@ -1,7 +1,5 @@
 """Decide which causes a triage would leave to people, although a run can repair them. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.actions.access.operator_roles import HsmOperator

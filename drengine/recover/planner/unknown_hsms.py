@@ -4,8 +4,6 @@ A run's tag is only a hint, because an intruder can set one, too. So `check` and
 an HSM, and nothing here makes it trusted or usable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

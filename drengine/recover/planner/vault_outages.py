@@ -3,8 +3,6 @@
 Each vault is an incident of its own. It has one run, and no follow-up run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

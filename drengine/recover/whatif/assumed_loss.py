@@ -4,8 +4,6 @@ Everything that the loss doesn't affect is real. The planner continues after mos
 without a list of them the what-if table would look complete.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

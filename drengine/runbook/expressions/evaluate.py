@@ -5,8 +5,6 @@ one. In a shell command, values are quoted so that they never become shell code.
 contain names and types, never values, which may be secret.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final

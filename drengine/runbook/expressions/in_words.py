@@ -1,7 +1,5 @@
 """Put the expressions of a runbook into words, without evaluating them."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

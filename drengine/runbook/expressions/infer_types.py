@@ -5,12 +5,10 @@ a type there. A value of unknown type, such as a member of an `object` input, fi
 only the run checks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.common.canonical_json import Json
 from drengine.common.errors import ExpressionError
@@ -44,10 +42,10 @@ class Kind(Enum):
     UNKNOWN = auto()
 
 
-Kinds: TypeAlias = frozenset[Kind]
+type Kinds = frozenset[Kind]
 """The type of an expression: every kind that its value may have."""
 
-Given: TypeAlias = frozenset[Reference]
+type Given = frozenset[Reference]
 """The references that a condition has shown not to be null."""
 
 TEXTS: Final = frozenset({Kind.TEXT, Kind.WORD, Kind.TIME})

@@ -4,8 +4,6 @@
 one, so a run checks the values, too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -3,13 +3,11 @@
 Names may contain hyphens, as in `steps.create-hsm.outputs.uri`, so there is no arithmetic.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from drengine.common.errors import ExpressionError
 from drengine.runbook.suggest import did_you_mean, quote_text
@@ -89,8 +87,8 @@ class Compare:
     at: int = field(default=0, compare=False, repr=False)
 
 
-Node: TypeAlias = Literal | Reference | Call | Not | Logic | Compare
-Template: TypeAlias = tuple[str | Node, ...]
+type Node = Literal | Reference | Call | Not | Logic | Compare
+type Template = tuple[str | Node, ...]
 
 _TOKEN: Final = re.compile(
     r"""(?P<space>[ \t\r\n]+)

@@ -1,7 +1,5 @@
 """Check that every name in a runbook's expressions will exist when it is used."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

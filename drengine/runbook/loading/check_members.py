@@ -8,11 +8,9 @@ variable of a `foreach` and into the inputs of child runbooks. Any other value m
 runbook.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from drengine.common.canonical_json import Json
 from drengine.common.errors import ExpressionError, RunbookError
@@ -43,7 +41,7 @@ from drengine.runbook.types.shape_members import (
 FindChild = Callable[[str], Runbook | None]
 """The name in a step's `runbook` -> that child; None if it isn't at hand."""
 
-_Shapes: TypeAlias = tuple[object, ...]
+type _Shapes = tuple[object, ...]
 """The shapes that a value may have. It is empty if there can be no such value."""
 
 _UNKNOWN: Final[_Shapes] = (Any,)

@@ -4,8 +4,6 @@
 runbook must still load. In a run, only their own step stops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial

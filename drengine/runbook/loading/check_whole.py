@@ -4,8 +4,6 @@ These are child runbooks that can't be planned, resources that a drill would lea
 that would refuse their HSM, and inputs and discoveries that a step lacks or would misread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Load a child runbook as its parent runs it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -8,8 +8,6 @@ little about order. Each added step gets a `Slot`, from which its `needs` follow
 only ever added: each shipped step keeps its gates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Apply the role names and numbers of approvals of an extension, also to child runbooks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Read the runbook that a plan has frozen, without checking it against the installed actions."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from drengine.common.errors import InputError, RunbookError

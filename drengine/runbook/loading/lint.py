@@ -1,7 +1,5 @@
 """Suggest improvements to a runbook that is valid."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ Each reports all its problems at once, and the next begins only if there are non
 the checks in the order in which they run.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final

@@ -9,8 +9,6 @@ This is done first, so every later check sees a document in which everything is 
 Nothing is evaluated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace

@@ -4,12 +4,10 @@
 words. `build_runbook` then converts it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from pydantic import (
     AfterValidator,
@@ -375,10 +373,9 @@ class RunbookDoc(_Doc):
 
 
 _COMMAND_PARAMETERS = ("run", "check", "read_only", "environment", "outputs")
-_Root = TypeVar("_Root", bound=BaseModel)
 
 
-def read_as(root: type[_Root], problems: Problems) -> _Root | None:
+def read_as[Root: BaseModel](root: type[Root], problems: Problems) -> Root | None:
     """Return `problems.tree` as a document of type `root`; None after reporting its problems."""
     try:
         return root.model_validate(problems.tree.value)

@@ -4,8 +4,6 @@ So a file can begin with the ordinary case, while plans, screens and extensions 
 rare case right above the first step that needs it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import accumulate
 from typing import Any

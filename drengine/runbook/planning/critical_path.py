@@ -3,8 +3,6 @@
 Times are planned times. If a condition is not known yet, the longer path is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

@@ -4,8 +4,6 @@ An expression that needs a value which only the run will know is called late. It
 unevaluated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Say what a gate's approval allows, from the frozen plan, so that the signature covers it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, Final
 

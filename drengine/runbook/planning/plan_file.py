@@ -1,7 +1,5 @@
 """Read a plan from a file, and refuse one that was changed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ the disaster and not during it. `make_plan` resolves the inputs, discoveries and
 derives what their text leaves open about the steps, and adds the summary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

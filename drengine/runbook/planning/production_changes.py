@@ -1,7 +1,5 @@
 """Say what a drill changes in production: its class only labels a run, and protects nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ Times are planned times along the longest chain of steps. If a condition is not 
 longer path is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The loader gets this description as a parameter, so that it does not depend on t
 themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Describe what a rule or a check found."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Declare the context of a gate's request: what the plan and the run say about the gate."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, NotRequired, TypedDict
 
 from drengine.runbook.types.plan_summary import (

@@ -4,8 +4,6 @@ A runbook may name them differently. An input declares its known name with `mean
 discovery is recognized by its source. The plan then has the value under both names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

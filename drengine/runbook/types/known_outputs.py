@@ -1,7 +1,5 @@
 """The shapes of the outputs of drengine's own steps. A name has the same shape in every step."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

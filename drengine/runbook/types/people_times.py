@@ -1,7 +1,5 @@
 """How long people are assumed to take in estimates and drills, and how long they really took."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ refers to secrets but never contains them. A plan starts one run, whose id is de
 digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypedDict, cast

@@ -12,8 +12,6 @@ These members mean the same in every part:
 - A value of the type `Json` is resolved, unless only the run knows it. Then it is the expression.
 """
 
-from __future__ import annotations
-
 from typing import Any, NotRequired, TypedDict
 
 from drengine.common.canonical_json import Json

@@ -4,8 +4,6 @@ The code stays the rule's id everywhere else. A plan stores its runbook's text, 
 released name, and never give it to another rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

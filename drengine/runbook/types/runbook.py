@@ -3,8 +3,6 @@
 Its expressions are still text; `runbook/expressions/evaluate` evaluates them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -3,10 +3,9 @@
 Annotations are resolved when they are first asked for, so that no other command pays for it.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -49,7 +48,8 @@ def result_shape(function: Callable[..., object]) -> object:
     """Return the type that a function is annotated to return; `Any` if that is not known."""
     try:
         # Only the result is resolved: a parameter's type may be imported only for type checkers.
-        result = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
+        annotations = get_annotations(function, format=Format.FORWARDREF)
+        result = SimpleNamespace(__annotations__={"return": annotations["return"]})
         return get_type_hints(result, inspect.unwrap(function).__globals__)["return"]
     except (KeyError, *_UNRESOLVABLE):
         return Any

@@ -1,7 +1,5 @@
 """Mark the values that a plan relies on although no owner has signed them, for approvers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum

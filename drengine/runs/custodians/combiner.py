@@ -1,7 +1,5 @@
 """The combiner's side of a ceremony: open a session, collect shares and combine a quorum."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The custodian's side of a ceremony: find the combiner's request, and send a sealed share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

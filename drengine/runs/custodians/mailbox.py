@@ -1,7 +1,5 @@
 """Receive and send one person's ceremony messages, through the kit or by offline transfer."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

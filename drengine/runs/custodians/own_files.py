@@ -3,8 +3,6 @@
 Only paths and labels are stored, never a secret.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -48,7 +46,7 @@ def own_files(home: Home) -> OwnFiles:
     """Return the remembered paths. If the file is missing or damaged, all of them are empty."""
     try:
         return OwnFiles(**parse_strict(read_text(own_folder(home) / _NAME, "your files' paths")))
-    except (InputFileError, ValueError, TypeError):
+    except InputFileError, ValueError, TypeError:
         return OwnFiles()
 
 

@@ -8,8 +8,6 @@ since. A run that was started with a trust folder accepts only signed decisions.
 docstring of this package lists where a decision is checked.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Pause, continue, cancel or roll back a run, or take it over from another process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 The file is checked before it is stored, and again by the engine.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -350,7 +348,7 @@ def _describe_mistaken_file(data: bytes) -> str:
         return "a certificate"
     try:
         doc = json.loads(unwrap(data))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     if not isinstance(doc, dict):
         return ""

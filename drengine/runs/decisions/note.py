@@ -3,8 +3,6 @@
 Unlike a decision, a note is recorded at once, even if no process drives the run.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

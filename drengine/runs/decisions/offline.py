@@ -5,8 +5,6 @@ needs no network and no journal. The digest is computed again from everything th
 shown, so a request that was changed in transit is refused.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Gates and deliveries can be neither skipped nor marked as done. The engine verif
 marked as done; if it can't, a second person must confirm it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

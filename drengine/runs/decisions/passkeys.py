@@ -3,8 +3,6 @@
 The statement stays on the server until it is signed: a browser sends back only the signature.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Describe what a gate or a delivery asks of people."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

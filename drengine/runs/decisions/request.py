@@ -3,8 +3,6 @@
 The files for a delivery contain only public data, so their folder may be taken anywhere.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

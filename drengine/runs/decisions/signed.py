@@ -1,7 +1,5 @@
 """Submit decisions that were signed on another machine, or with a passkey on a page."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

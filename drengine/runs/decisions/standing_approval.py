@@ -1,7 +1,5 @@
 """Sign a standing approval: one signature for all refreshes of a standby until a date."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

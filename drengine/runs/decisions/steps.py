@@ -1,7 +1,5 @@
 """Find the step that a person names."""
 
-from __future__ import annotations
-
 from drengine.common.errors import InputError
 from drengine.common.ids import RunId
 from drengine.common.shell import command

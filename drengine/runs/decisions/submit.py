@@ -4,8 +4,6 @@ The engine's own check decides that. It is applied to the state that the run wil
 has read the signals that are already in its inbox.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Find what became of a signed decision, from the run's journal and inbox."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from drengine.common.ids import RunId

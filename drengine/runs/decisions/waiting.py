@@ -4,8 +4,6 @@ Calls (`KitCall`) are the signed messages in which a run lists the decisions and
 needs from people. The sender is an operator, or an unverified person without an operator's key.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass

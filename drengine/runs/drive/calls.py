@@ -4,8 +4,6 @@ A `KitCall` lists all the approvals and ceremonies that a root run waits for, an
 previous one. A person without an operator's key signs it through `UnverifiedSender`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from itertools import islice

@@ -4,8 +4,6 @@ A separate thread writes the copy, so that a hanging share doesn't delay steps t
 A request that changes something waits until the copy contains its intent record.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Create the run of a plan: write its first record and reserve its targets. Nothing is sent."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -33,7 +31,6 @@ from drengine.runbook.planning.plan_file import read_plan
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.approvers import (
-    Setup,
     store_kit_approvers,
     with_approvers,
     with_kit_approvers,
@@ -157,7 +154,7 @@ def warn_if_unsigned(plan: Plan, start: Start, reporter: Reporter) -> None:
         reporter.notice_once(Cause.UNSIGNED_APPROVALS, _UNSIGNED_WARNING)
 
 
-def create_or_reserve(
+def create_or_reserve[Setup: RunSetup](
     home: Home, env: Setup, sign_in: SignIn, start: Start, reporter: Reporter, *, may_create: bool
 ) -> Setup:
     """Create the run if it is new, reserve its targets, and return `env` with its approvers.

@@ -4,8 +4,6 @@ The order of the checks is part of the safety. Everything that can be checked lo
 before the sign-in, and the run is created only after the session was compared with the plan.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

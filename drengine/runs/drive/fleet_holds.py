@@ -5,8 +5,6 @@ or a promotion changes. And each state directory (home) writes a growing mark in
 then to its disk. No one else writes that row, so a restored database can't catch up with the mark.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Sequence
@@ -329,5 +327,5 @@ def _read_marks(file: Path) -> tuple[str, dict[str, int]]:
         return str(document["home"]), {
             key: int(mark) for key, mark in dict(document["marks"]).items()
         }
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return f"{_NEW_HOME} {file.parent}", {}

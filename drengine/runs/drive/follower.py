@@ -1,7 +1,5 @@
 """Let a reporter follow the records of a run while it is driven."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 

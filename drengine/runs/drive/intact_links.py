@@ -3,8 +3,6 @@
 A missing or damaged record proves nothing, so it is skipped.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

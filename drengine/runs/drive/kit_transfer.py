@@ -1,7 +1,5 @@
 """Take a run over from the kit, or update its copy there while no process drives it."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Find the revocations that operators have accepted since a plan was frozen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The options for starting and driving a run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

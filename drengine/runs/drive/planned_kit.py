@@ -1,7 +1,5 @@
 """Hold a run to the kit that its plan names, also in a process that has no operator's key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace

@@ -7,8 +7,6 @@ An incident is *open* until its recovery and a follow-up run have ended. After a
 open until a follow-up run has also connected what was there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -17,8 +17,6 @@ A cancelled recovery can't end until it has deleted its empty HSM, which may fai
 outage lasts. Meanwhile it reserves only that HSM's name.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ The exchange folder and the kit have a thread each, so that offline transfer sti
 share hangs. No failure here stops the run.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

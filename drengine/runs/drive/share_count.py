@@ -1,7 +1,5 @@
 """Count the shares that custodians have put into the kit, for the operator's screen only."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 

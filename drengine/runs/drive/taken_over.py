@@ -1,7 +1,5 @@
 """Learn from the kit that another machine has taken over a run whose journal is still open here."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from drengine.common.errors import DrError, HandedOver

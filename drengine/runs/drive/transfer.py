@@ -1,7 +1,5 @@
 """Move a run to another host: export its journals, hand it over, and import it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A new run needs verified approvers. After that, the kit stops a run only if anot
 continued it. Every other problem is a warning and a note in the journal.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress

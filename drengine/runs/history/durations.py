@@ -1,7 +1,5 @@
 """Measure how long a run's actions and people took, and record that in the kit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

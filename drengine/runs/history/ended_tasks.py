@@ -1,7 +1,5 @@
 """Find the manual tasks that a later run has made obsolete without comparing them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 

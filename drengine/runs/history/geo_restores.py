@@ -1,7 +1,5 @@
 """Find the geo-restores in a store, and the old instances whose databases they have replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Find the open incidents and the routine runs, which `status` lists besides the selected run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from drengine.common.errors import DrError, JournalDamaged

@@ -4,8 +4,6 @@ Every display gets its list from `IncidentTasks`. The rules that close a single 
 `task_checklist` and `ended_tasks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -13,6 +11,7 @@ from dataclasses import replace
 from drengine.common.azure_ids import group_of
 from drengine.common.canonical_json import canonical
 from drengine.common.errors import JournalDamaged
+from drengine.common.files import is_present
 from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.engine.journal.store import JournalStore
@@ -231,7 +230,7 @@ class IncidentTasks:
     def _read_changes(self) -> list[TaskChange]:
         """Return the status changes that people made to tasks with `drengine actions`."""
         home = self.store.home
-        if not ((home / corrective_actions_store.FILE).exists() or any(home.glob(KEPT_CLOSURES))):
+        if not (is_present(home / corrective_actions_store.FILE) or any(home.glob(KEPT_CLOSURES))):
             return []
         from drengine.runs.history.task_closures import read_changes  # noqa: PLC0415 - loads cryptography
 

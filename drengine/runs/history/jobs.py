@@ -3,8 +3,6 @@
 A job has no id or status of its own. It is open as long as one of its tasks is.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 No follow-up run compares the estate after such a recovery, so only these can end its tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from drengine.common.canonical_json import canonical

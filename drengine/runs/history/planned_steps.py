@@ -1,7 +1,5 @@
 """Look up what the frozen plan of a run says about its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple
@@ -24,7 +22,7 @@ def plan_of(store: JournalStore, run: RunId) -> Plan | None:
     """Return a run's stored plan; None if it is missing, damaged or of another version."""
     try:
         return Plan.from_json(store.get_document(run, "plan"))
-    except (DrError, KeyError, TypeError, ValueError, AttributeError):
+    except DrError, KeyError, TypeError, ValueError, AttributeError:
         return None
 
 
@@ -74,7 +72,7 @@ def poll_limits(plan: Plan | None) -> Callable[[RunState, str], int | None]:
         try:
             action = runbook_in(plan, tuple(state.first_record["path"])).step(step).action
             limit_ms = catalogue().actions[action].timeout_ms
-        except (DrError, KeyError):  # no such step, or its plugin isn't installed
+        except DrError, KeyError:  # no such step, or its plugin isn't installed
             return None
         step_state = state.steps[step]
         since_ms = step_state.in_doubt_since_ms
@@ -115,7 +113,7 @@ def planned_steps(plan: Plan | None) -> Callable[[RunState, str], PlannedStep]:
     def look_up(path: tuple[str, ...], name: str) -> PlannedStep:
         try:
             step = runbook_in(plan, path).step(name)
-        except (DrError, KeyError):
+        except DrError, KeyError:
             return PlannedStep(name)
         expected_ms = step.expected_ms
         if expected_ms is None:

@@ -4,8 +4,6 @@ A recovery's evidence never changes. The present state comes from the recovery's
 run in the store, until a later recovery of the same HSM supersedes both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum

@@ -4,8 +4,6 @@ The daily check and later runs may never see the machine that has the journal. T
 recorded here with `kit/results`, `kit/production` and `kit/measured_durations`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace

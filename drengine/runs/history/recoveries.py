@@ -3,8 +3,6 @@
 This is the part of the index that needs no kit. `recover.incident.index` adds the kit's runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

@@ -11,8 +11,6 @@ document `not-followed`, which `followed` ends. The empty document `given-up` ma
 recovery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 

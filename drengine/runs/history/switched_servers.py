@@ -4,8 +4,6 @@ These runs don't belong to the incident: they neither change its result nor keep
 close the manual tasks of their servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from drengine.common.canonical_json import canonical

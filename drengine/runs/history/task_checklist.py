@@ -11,8 +11,6 @@ run is the incident's first, or the follow-up run that found the item missing. A
 under the id that is computed from the sentence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final

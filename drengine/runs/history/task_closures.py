@@ -4,8 +4,6 @@ This module reads only the state directory and its copies of kits. A closure tak
 list. No verdict, finding or step depends on a closure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace

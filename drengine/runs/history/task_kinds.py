@@ -3,8 +3,6 @@
 A kind is the name that `task_id` gets. A test fails for one that isn't listed here.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -6,8 +6,6 @@ The daily check follows only signed successions. A recovery can't wait for a sig
 restore the backup of an HSM that has already been replaced, and lose the keys created since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A heartbeat is a GET request without a body. Anyone who knows its URL can suppre
 no message quotes the URL.
 """
 
-from __future__ import annotations
-
 import queue
 import re
 import threading

@@ -3,8 +3,6 @@
 A message reports only the current state, and leaves out what was answered or repaired meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Send notifications in the background while a command runs, so that it never waits for them."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -5,8 +5,6 @@ journal. A sender claims a message with a lease; if the sender dies, the message
 A receipt, stored with the run, records which recipient got which points.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

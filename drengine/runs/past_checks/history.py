@@ -11,12 +11,10 @@ read to the data from which its id is made; without an entry, the id is made fro
 `check.about` has `CheckFinding.about` for each of `observed`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from drengine.common.canonical_json import canonical, parse_strict, sha256_hex
 from drengine.common.errors import InputError
@@ -93,8 +91,6 @@ from drengine.runs.past_checks.loss_findings import (
 )
 from drengine.runs.past_checks.lost_resources import ResourceTracker
 from drengine.runs.past_checks.returned_access import returned_access_findings
-
-T = TypeVar("T")
 
 RECOVERY_OPTION_RULE: Final = "if-"
 """The prefix of the rule of a finding about a recovery option, such as `if-purged`."""
@@ -659,7 +655,7 @@ def _parse_check(doc: Any) -> ReadinessCheck:
     )
 
 
-def _parse_optional_list(docs: Any, parse: Callable[[Any], T]) -> tuple[T, ...] | None:
+def _parse_optional_list[T](docs: Any, parse: Callable[[Any], T]) -> tuple[T, ...] | None:
     return None if docs is None else tuple(map(parse, docs))
 
 

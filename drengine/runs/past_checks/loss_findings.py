@@ -1,7 +1,5 @@
 """Turn what an HSM has lost into findings of the daily check. Its key versions are one finding."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Find the resources that earlier daily checks found, and the last one did not."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any

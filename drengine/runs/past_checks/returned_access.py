@@ -1,7 +1,5 @@
 """Report the access that was revoked on purpose, and has returned without a run's approval."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import cast

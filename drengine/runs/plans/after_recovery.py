@@ -1,7 +1,5 @@
 """Read what the follow-up runs of a recovery have learned, for the plan of a later one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Literal

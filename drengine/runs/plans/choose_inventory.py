@@ -1,7 +1,5 @@
 """Choose the inventory for a plan: the one that fits a loss, or the one from the last check."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Only incidents count: an exercise leaves its source in production. Planned work,
 or a standby's build, restores no lost HSM.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Fill in the inputs of a runbook that follows a recovery, from that recovery's journal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import reduce
@@ -276,7 +274,7 @@ def _merge_inventories(
         elif not is_before:
             text = "the inventory was taken after the loss, so it can't show what is missing"
             raise InputError(f"{text}; nothing was sent", hint=hint)
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         raise InputFileError("the given inventory is incomplete or damaged", hint=hint) from None
     inventory = _with_missed_losses(store, inventory, without_inventory, oldest=supplied)
     # The merged inventory has the later databases, but a reseeding needs them as they were before.

@@ -1,7 +1,5 @@
 """Complete a request for a plan from the kit: its runbook, inputs and objectives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Check the time of an incident. The recovery time counts from it, so it can't be in the future."""
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Final

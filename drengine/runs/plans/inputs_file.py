@@ -4,8 +4,6 @@ A relative path counts from the file that has it. The current folder is searched
 existing scripts rely on it.
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 That is the key versions that the recovery won't restore, and that the outage began later.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Create a plan from a runbook and its inputs, and check its steps against the current state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace

@@ -1,7 +1,5 @@
 """Read earlier runs in the state directory, for a plan that depends on their results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Describe what to plan: a runbook, its inputs, and what a kit or `recover` adds to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

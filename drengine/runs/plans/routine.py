@@ -3,8 +3,6 @@
 Lists leave out routine runs, so no recovery may be one, not even as an added step or a child run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Add to a run's inputs what its runbook implies about lost HSMs and regions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from drengine.actions.lookup.target import CREATE_ACTION

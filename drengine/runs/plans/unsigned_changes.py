@@ -4,8 +4,6 @@ A mark names one such value, and is stored in the plan for its approvers. Warnin
 person who plans.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -107,7 +105,7 @@ def _read_inventory(path: str) -> tuple[Inventory, str]:
             return {}, ""
         data = read_file(file, "the inventory", max_bytes=MAX_INPUT_BYTES)
         inventory = parse_inventory(data, path)
-    except (DrError, OSError, RuntimeError):  # the planner reports what is wrong with it
+    except DrError, OSError, RuntimeError:  # the planner reports what is wrong with it
         return {}, ""
     return (inventory, sha256_hex(data)) if isinstance(inventory.get("hsm"), dict) else ({}, "")
 

@@ -1,7 +1,5 @@
 """Open, list and change corrective actions, and the manual tasks of recoveries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from datetime import date

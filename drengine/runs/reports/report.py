@@ -1,7 +1,5 @@
 """Write the report and the evidence folder of a run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Seal the evidence of a run into a signed bundle."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ The deadline is the earliest one that `drengine.estate.consumers.auto_heal` defi
 failover group, the point-in-time history and the retention policies may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, cast

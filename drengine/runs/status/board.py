@@ -4,8 +4,6 @@
 which `phases_of` computes. Each state has a symbol, a word and a colour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final

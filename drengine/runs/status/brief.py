@@ -1,7 +1,5 @@
 """Summarize a run for people who are not at its terminal: in notifications and on the card."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

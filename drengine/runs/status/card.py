@@ -3,8 +3,6 @@
 The page is printed in front of the kit's emergency card.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path

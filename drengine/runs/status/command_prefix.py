@@ -9,8 +9,6 @@ A manual task's record says what its commands are. In other text, such as hints 
 commands of `az` and `drengine` are found by a pattern.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

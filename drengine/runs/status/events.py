@@ -1,7 +1,5 @@
 """Turn the records of a run into events for people, for the terminal and the pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Only they lead to the offer of a forced failover. One of `sqlmi-planned-failover
 never does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final

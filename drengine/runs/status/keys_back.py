@@ -1,7 +1,5 @@
 """Find when the keys were back in a run that may still be going on."""
 
-from __future__ import annotations
-
 from drengine.evidence.facts import times
 from drengine.runs.status.view import RunView
 

@@ -1,7 +1,5 @@
 """Add a run's kit to its view, so that screens show the short commands."""
 
-from __future__ import annotations
-
 from drengine.common.unexpected import tolerate_unreadable
 from drengine.engine.journal.store import JournalStore
 from drengine.kit.run_link import exchange_folder, kit_link, sends_calls

@@ -5,8 +5,6 @@ child run leaves the consumer out, and the run finishes for the others. Consumer
 instances never stop a run, because all steps of their switch are optional.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Suggest the commands that continue a run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import replace

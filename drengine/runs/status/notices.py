@@ -5,8 +5,6 @@ leaves in Azure. Text from outside always stays on one line, so that it can't im
 drengine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Fit an incident's judgement on one screen: `recover`, `status`, pages, notifications, drills."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Show what a waiting run has last read, how old that is, and who has answered."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple

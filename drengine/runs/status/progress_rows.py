@@ -1,7 +1,5 @@
 """List the instances of an open run with their databases, as the run last saw them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from drengine.actions.shapes.groups import GroupMember

@@ -3,8 +3,6 @@
 A run's result has them too, but a step that waits can delay that result for hours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

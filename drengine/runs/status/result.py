@@ -1,7 +1,5 @@
 """Determine how a run stopped or ended: its stop reason, verdict and exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace

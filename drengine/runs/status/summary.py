@@ -1,7 +1,5 @@
 """Summarize runs: one run as the JSON of `status`, and many runs in one line each."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -66,7 +64,7 @@ def status_json(
     }
     try:
         return dict(expand_excerpts(status, store.get_object))
-    except (DrError, ValueError):
+    except DrError, ValueError:
         return status
 
 

@@ -3,8 +3,6 @@
 Crypto Officer can purge the key, so people must know of it while the run is interrupted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.actions.rules.roles import role_name

@@ -1,7 +1,5 @@
 """Recognize a run that has stopped because a consumer needs a repair that nobody has approved."""
 
-from __future__ import annotations
-
 from drengine.common.shell import NextCommand, next_command
 from drengine.common.traits import Trait
 from drengine.engine.state.read_traits import traits_of_error

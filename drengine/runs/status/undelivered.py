@@ -1,7 +1,5 @@
 """List the notifications that have not reached their addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Read a run and its child runs from the journal."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Show a run's waits at a terminal: who is needed now, and what they have to do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

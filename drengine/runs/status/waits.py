@@ -6,8 +6,6 @@ request in the kit. They need only a view of the run's journal, which may be the
 `ceremonies_of` also looks ahead in the plan, so that custodians can gather from the run's start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple

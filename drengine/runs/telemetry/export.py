@@ -4,8 +4,6 @@ A thread reads the journal and sends; the run never waits for it. The number of 
 whose spans were accepted is stored with the journal, so the next process continues from there.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -3,8 +3,6 @@
 Every run loads this module; the library is loaded only if there is a collector.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Read OpenTelemetry's environment variables, without loading its library."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from importlib.util import find_spec

@@ -4,8 +4,6 @@ Ids and times come from the records alone, so every process on every host comput
 Attributes are picked one by one: ids, statuses and codes, never a message, an input or an output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """`python -m campaigns.ceremony_damage [EVERY]`: change every byte (or every n-th); print what got through."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import sys

@@ -1,7 +1,5 @@
 """A custodian's contribution as the tests make it: honest, or with one thing that is not."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

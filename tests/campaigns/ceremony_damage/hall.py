@@ -1,7 +1,5 @@
 """A ceremony's session in this process, with a keeper whose key lies in the test's own memory."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 

@@ -9,8 +9,6 @@ Not exercised: pipes, key files, passphrases, tokens, the session's socket. Reus
 between cases: the keys in memory, the two other contributions, the parsed certificate.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

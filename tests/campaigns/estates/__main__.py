@@ -1,7 +1,5 @@
 """Play generated incidents: `python -m campaigns.estates --seeds N [--seed S]`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys
@@ -9,7 +7,6 @@ import tempfile
 import time
 import traceback
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 
@@ -33,6 +30,7 @@ from campaigns.estates.incidents.terminals import Machines
 from campaigns.estates.teams import AZ
 from campaigns.harm import count_by_harm, list_by_harm
 from campaigns.parts import add_part_option
+from campaigns.pool import forked_pool
 from drengine.drills.processes import raise_on_termination
 
 _BATCH = 50
@@ -50,7 +48,7 @@ def main() -> int:
     jobs = min(options.jobs, len(stories))
     print(f"Playing {len(stories)}, {jobs} at a time. Each takes one to three minutes.", flush=True)
     results: list[Played] = []
-    with ProcessPoolExecutor(jobs) as workers:
+    with forked_pool(jobs) as workers:
         playing = workers.map(partial(_play, keep=options.keep, product=options.product), stories)
         for story, (played, seconds) in zip(stories, playing, strict=True):
             results.append(played)

@@ -1,7 +1,5 @@
 """Turn a seed into an estate and the story that is played in it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any

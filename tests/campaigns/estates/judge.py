@@ -1,7 +1,5 @@
 """Compare what drengine said with what is true in the lab. Each function yields the faults."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping

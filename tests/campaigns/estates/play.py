@@ -3,8 +3,6 @@
 The lab's clock moves only while every run waits, so a busy machine changes no story.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

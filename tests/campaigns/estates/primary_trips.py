@@ -5,8 +5,6 @@ event. A trip must send one forced failover, none before it is safe, and one pla
 It must end with the primary where it was lost, and with every database.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

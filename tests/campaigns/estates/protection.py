@@ -1,7 +1,5 @@
 """Read from the lab's own store what protects an HSM, so that two moments can be compared."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Play single runbooks without a kit, in estates whose subscriptions may be unreadable."""
 
-from __future__ import annotations
-
 import tempfile
 from collections import Counter
 from collections.abc import Sequence

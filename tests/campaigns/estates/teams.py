@@ -1,7 +1,5 @@
 """Play the teams that own parts of an estate: they run printed commands with the real `az`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import uuid

@@ -1,7 +1,5 @@
 """Each check of a generated estate can fail, and the stories cover what they are meant to."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

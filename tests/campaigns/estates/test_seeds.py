@@ -1,7 +1,5 @@
 """A few single runs in generated estates; `make estates ESTATES_ARGS=--single-runs` plays many."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaigns.estates.generate import LATE_DISKS, LATE_INSTANCE, story_of

@@ -1,7 +1,5 @@
 """Read from the lab's own store which keys exist, who has them, and who is down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Read from the lab's own store who is granted what in its vaults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

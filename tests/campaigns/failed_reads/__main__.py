@@ -1,7 +1,5 @@
 """Fail each kind of read in turn: `python -m campaigns.failed_reads [--only PATTERN]`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re
@@ -10,7 +8,6 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -19,6 +16,7 @@ from campaigns.failed_reads.judge import Play, judge
 from campaigns.failed_reads.running import RunningPlay, judge_run, open_running_campaign
 from campaigns.failed_reads.scenes import Campaign, name_play
 from campaigns.failed_reads.stage import open_stage
+from campaigns.pool import forked_pool
 
 _LONGEST_REASON = 300
 
@@ -44,7 +42,7 @@ def main() -> int:
     if options.jobs < 1:
         parser.error("--jobs must be 1 or more")
     started = time.monotonic()
-    with ProcessPoolExecutor(options.jobs) as pool:
+    with forked_pool(options.jobs) as pool:
         shares = [pool.submit(_play_share, options, number) for number in range(options.jobs)]
         counts = sum((share.result() for share in shares), Counter[str]())
     wrong = counts.pop("wrong", 0)

@@ -3,8 +3,6 @@
 Each oracle yields what is wrong. `test_judge.py` shows that each of them can fail.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

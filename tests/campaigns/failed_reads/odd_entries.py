@@ -1,7 +1,5 @@
 """Add entries to a list that are valid JSON, but lack what a tidy resource has."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from campaigns.failed_reads.reads import Request

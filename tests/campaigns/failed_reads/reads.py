@@ -1,7 +1,5 @@
 """Sort requests into kinds of read: requests that differ only in names are of one kind."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A run changes Azure, so it is judged by the lab's state, and not by a comparison of its output.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

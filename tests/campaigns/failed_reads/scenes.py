@@ -1,7 +1,5 @@
 """Take an estate from `init` to the loss of its HSM, and record what each command reads."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 

@@ -3,8 +3,6 @@
 Nothing waits in real time: the lab's clock stands still, and jumps when a run only waits.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

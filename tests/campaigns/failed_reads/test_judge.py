@@ -1,7 +1,5 @@
 """Each oracle of `make failed-reads` fails for a wrong result, and for no right one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

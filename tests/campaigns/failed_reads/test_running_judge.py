@@ -1,7 +1,5 @@
 """Each oracle for a running recovery tells a wrong result from a right one."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaigns.failed_reads.running import Ending, Recovery, RunningPlay, judge_run

@@ -1,7 +1,5 @@
 """A seeded sample of `make failed-reads`, and planted bugs that the campaign must find."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

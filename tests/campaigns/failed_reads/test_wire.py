@@ -1,7 +1,5 @@
 """Which responses the campaign's wire uses again."""
 
-from __future__ import annotations
-
 import json
 
 import aiohttp

@@ -4,8 +4,6 @@ The lab's own fault rules can't tell two queries of Resource Graph apart, and ca
 the caller's permissions agree. So the faults are applied here, below drengine's transport.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`python -m campaigns.faults`: count the points of a recovery, then spoil each once a seed."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

@@ -5,8 +5,6 @@ the lab's clock by moving that clock (so a recovery of hours takes a second or t
 it looks into its inbox more often.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
@@ -141,7 +139,7 @@ def wait_for_lab(home: Path, pid: int, seconds: float = 20.0) -> int:
     while time.monotonic() < until:
         try:
             found = json.loads((home / "server.json").read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             found = {}
         if found.get("pid") == pid and found.get("ready"):
             return int(found["port"])

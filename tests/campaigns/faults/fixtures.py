@@ -1,7 +1,5 @@
 """Fixtures for tests that play trials: one stopped lab and one launcher for a whole worker."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A lab of its own and real engine processes on it, started one by one by a test."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

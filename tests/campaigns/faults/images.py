@@ -9,8 +9,6 @@ One `pass` is one recovery in one *world*, which is one value for every open que
 services. A world has its share of the points; the worlds together have them all.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -3,8 +3,6 @@
 `doubled` and `lost` are told by what the lab logged, never by what the engine says of itself.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ After `restore/intent`, for example, the request to restore was not sent yet; af
 a kill after them leaves the same as one after the record before.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections import Counter

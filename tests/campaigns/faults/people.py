@@ -4,8 +4,6 @@ The custodians' ceremony is done once for the stage's one exchange key. Each tri
 certificate differs, so for the others only the thumbprint in the blob is exchanged.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from pathlib import Path

@@ -13,8 +13,6 @@ One fault a proxy, at one exchange, counted over all restarts of the engine:
 | `garbage` | 200 and bytes that are no answer | the request, at once |
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading

@@ -7,8 +7,6 @@ With `--runbook practice-with-sql`, the instance must be as it was, no throwaway
 the result must name exactly the HSMs that are still soft-deleted.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

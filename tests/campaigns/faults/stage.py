@@ -1,7 +1,5 @@
 """The lab that every trial copies: small, after its disaster, with the plan made."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Somebody else who works in the subscription of a trial."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

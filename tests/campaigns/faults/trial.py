@@ -1,7 +1,5 @@
 """One trial: a fresh lab, one fault, restarts until the run ends, and what is to be judged."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 Every run must end, and by the lab's log of calls nothing that cannot be repeated is done twice.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A lab in which many HSMs are lost, with a plan for each and a stage for the workers."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """`make fleet-outages`: a call outlives its webhook's outage, and an incident the broker's."""
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

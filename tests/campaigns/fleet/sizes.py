@@ -1,7 +1,5 @@
 """`make fleet-sizes`: 3 workers recover 1, 4 and 40 HSMs with 50 instances each."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """A lab, a database, a broker and workers in processes of their own, which tests kill and freeze."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """`python -m campaigns.fuzz [EXAMPLES] [TARGET …]`: the long form; each target in a process of its own."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import sys

@@ -4,8 +4,6 @@ Random bytes alone end at the first check of a reader. What is changed here keep
 its shape, so that the later checks are reached.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Callable, Iterator, Sequence

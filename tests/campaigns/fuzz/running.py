@@ -1,7 +1,5 @@
 """Hold one target: so many examples, each within its time; only errors of ours may leave it."""
 
-from __future__ import annotations
-
 import resource
 import time
 import warnings

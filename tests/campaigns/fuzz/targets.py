@@ -4,8 +4,6 @@ A reader may refuse with a `DrError` and may give an answer; where an answer can
 judged, it is. Anything else that leaves a reader is a bug.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io
@@ -173,7 +171,7 @@ def _forged_transcripts(draw: Draw) -> bytes:
 def _has_canonical_form(body: Any) -> bool:
     try:
         canonical(body)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
     return isinstance(body, dict)
 

@@ -1,7 +1,5 @@
 """The short form of `make fuzz`: only errors of ours leave what reads foreign documents."""
 
-from __future__ import annotations
-
 import json
 import time
 

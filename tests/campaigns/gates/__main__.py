@@ -1,12 +1,10 @@
 """`python -m campaigns.gates --seeds N`: play many seeds, or print the story of one."""
 
-from __future__ import annotations
-
 import argparse
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
 
 from campaigns.gates.play import play, play_all
+from campaigns.pool import forked_pool
 
 _CHUNK = 100
 
@@ -27,7 +25,7 @@ def main() -> int:
     chunks = [seeds[start : start + _CHUNK] for start in range(0, len(seeds), _CHUNK)]
     problem_count = 0
     total: Counter[str] = Counter()
-    with ProcessPoolExecutor(options.jobs) as pool:
+    with forked_pool(options.jobs) as pool:
         for problems, events in pool.map(play_all, chunks):
             for problem in problems:
                 print(problem, flush=True)

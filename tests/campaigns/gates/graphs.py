@@ -4,8 +4,6 @@ A graph keeps a runbook's needs, gates, deliveries, children, clean-up, points o
 kinds of requests. The seed decides its conditions, and how many children a fan-out has.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, replace
 from functools import cache

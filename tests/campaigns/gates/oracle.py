@@ -11,8 +11,6 @@ which they were written, and finds:
 - a stop at which a request is still in flight, or a protective step waits for a renewal.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Signatures are stand-ins: an envelope names its key and its expiry. Each approval has a new key.
 """
 
-from __future__ import annotations
-
 import shlex
 from base64 import b64encode
 from collections.abc import Iterator

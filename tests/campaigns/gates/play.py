@@ -4,8 +4,6 @@ Once people have made all their moves, nothing fails any more and they only foll
 run must then end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence

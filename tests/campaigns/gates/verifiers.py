@@ -1,7 +1,5 @@
 """Give a run's journals to the order checks of both verifiers, which must accept them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Stand-ins for actions, and what their requests have changed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`python -m campaigns.journal_damage COUNT [SEED]`: mutations of a journal; prints how many went unseen."""
 
-from __future__ import annotations
-
 import multiprocessing
 import sys
 import time
@@ -22,7 +20,7 @@ def main() -> int:
     count = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
     seed = int(sys.argv[2]) if len(sys.argv) > 2 else 1
     began = time.monotonic()
-    with multiprocessing.Pool(_WORKERS) as pool:
+    with multiprocessing.get_context("fork").Pool(_WORKERS) as pool:
         parts = pool.map(_part, [(count, seed, first) for first in range(_WORKERS)])
     tried = sum((part.tried for part in parts), Counter[str]())
     undetected = [each for part in parts for each in part.undetected]

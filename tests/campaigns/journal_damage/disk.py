@@ -6,8 +6,6 @@ disk full, torn half-way), and at any of them the power can go: then only what w
 is there, and of the rest any part.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import sqlite3

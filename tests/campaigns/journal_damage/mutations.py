@@ -5,8 +5,6 @@ swapped record, a record of another run, a record with its hashes made right aga
 chain's end is known from an anchor, as it is in every report and manifest.
 """
 
-from __future__ import annotations
-
 import functools
 import io
 import json

@@ -1,7 +1,5 @@
 """What is written on the faulty disks: a run whose appends are acknowledged one by one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

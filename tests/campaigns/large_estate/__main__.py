@@ -1,7 +1,5 @@
 """Recover estates of growing sizes: `python -m campaigns.large_estate --scale 0.01 0.1 1`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

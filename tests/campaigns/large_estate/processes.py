@@ -1,7 +1,5 @@
 """Run drengine's commands as a user does, each in a process of its own, and measure them."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ On the way the network is gone for a minute twice, the engine is killed while it
 databases, and one instance refuses its new protector until all others are done and it is repaired.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

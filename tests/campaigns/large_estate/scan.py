@@ -4,8 +4,6 @@ Resource Manager and Resource Graph throttle as documented. The lab responds wit
 a network, so the requests say more than the seconds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@
 throttled. The lab can't tell the run's requests from the reading's, so every 429 counts.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

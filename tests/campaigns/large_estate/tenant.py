@@ -7,8 +7,6 @@ inventory doesn't name, and the HSM is lost before Resource Graph shows that ins
 The lab responds without the latency of a network, so the requests say more than the seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Generate the plays of a scenario, and hold one as a drill."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """The lab's open settings and their values, read from `drengine.lab.settings`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from functools import cache

@@ -1,7 +1,5 @@
 """The scenarios that reach the lab's open settings, and the next step after each stop."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

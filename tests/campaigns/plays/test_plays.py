@@ -1,7 +1,5 @@
 """No open question about Azure decides a recovery. CI plays a sample, and `make drills` all."""
 
-from __future__ import annotations
-
 import os
 import random
 

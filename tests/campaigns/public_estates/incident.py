@@ -1,7 +1,5 @@
 """Lose the HSM of an estate file, and act as its operator, with drengine's own commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import ExitStack

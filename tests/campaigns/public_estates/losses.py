@@ -3,8 +3,6 @@
 These tests take minutes, so the file's name keeps them out of the suites: `make landing-zone` runs it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator

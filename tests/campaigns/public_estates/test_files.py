@@ -1,7 +1,5 @@
 """The files of the public estates load; `make landing-zone` plays them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Play incidents and print how long it took until consumers have their key: `python -m campaigns.recovery_time`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -1,7 +1,5 @@
 """Give an estate each kind of consumer, and read from the lab's own state which have their key."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit

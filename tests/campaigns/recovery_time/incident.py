@@ -1,7 +1,5 @@
 """One incident in a lab, from the loss to the last consumer; its time is kept as in a drill."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager

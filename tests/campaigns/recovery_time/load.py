@@ -1,7 +1,5 @@
 """Compare the drill's simulated times on this machine with those when every core is busy."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

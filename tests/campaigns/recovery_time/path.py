@@ -1,7 +1,5 @@
 """Find the steps that decided when the last protector was switched, and who took the time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 

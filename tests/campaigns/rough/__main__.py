@@ -1,7 +1,5 @@
 """Play seeds of each recovery in a rough lab, and print how they differ from the ordinary one."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Hold one recovery as a drill, and compare how two of them ended."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

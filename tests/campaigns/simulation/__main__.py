@@ -4,17 +4,15 @@ With `--seed`, `--told` prints the whole story line by line. One seed in ten als
 stories; `adoption` is a recovery into the HSM of an earlier run. `--runbook` plays only one.
 """
 
-from __future__ import annotations
-
 import argparse
 import collections
-import concurrent.futures
 import functools
 import gc
 import sys
 import time
 from collections.abc import Callable, Iterator
 
+from campaigns.pool import forked_pool
 from campaigns.simulation import (
     adopt,
     consumers,
@@ -131,7 +129,7 @@ def main() -> int:
     total: collections.Counter[str] = collections.Counter()
     problems: list[str] = []
     firsts = range(asked.first, asked.first + asked.seeds, CHUNK)
-    with concurrent.futures.ProcessPoolExecutor(asked.jobs, initializer=rarely_collect) as pool:
+    with forked_pool(asked.jobs, initializer=rarely_collect) as pool:
         for counts, found in pool.map(functools.partial(chunk, runbook=asked.runbook), firsts):
             total += counts
             problems += found

@@ -1,7 +1,5 @@
 """Recoveries into the HSM of an earlier run: it is tagged again, and nothing is created."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from campaigns.simulation.fate import Fate

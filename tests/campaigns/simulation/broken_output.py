@@ -1,7 +1,5 @@
 """A run whose lines reach nobody: the reader of its pipe is gone, or the disk of its log is full."""
 
-from __future__ import annotations
-
 import io
 import os
 from contextlib import redirect_stdout

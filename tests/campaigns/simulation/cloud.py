@@ -5,8 +5,6 @@ after it) and may lose its answer, its request, or show its effect late. A reque
 left arrives, whatever becomes of its sender.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Disks, an account and a SQL server follow to another HSM, whatever dies or gets lost meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

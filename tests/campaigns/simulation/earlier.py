@@ -1,7 +1,5 @@
 """A living HSM goes back to an earlier backup: it is backed up first, and restored into once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A living HSM gets a second region: asked for once, whatever dies or gets lost meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Returns to the original HSM: it is restored into once, and neither HSM is ever deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

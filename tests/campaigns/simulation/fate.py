@@ -1,7 +1,5 @@
 """What goes wrong, decided by a seed: crashes, lost and slow answers, clocks, a second operator."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The processes of the simulated hosts: stores that die with them, clocks that err."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Managed HSMs in memory: the resource manager's side and the data plane."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -5,8 +5,6 @@ the driver finds it when it looks there next. Some operators wait for the worst 
 step that is cleared, and a look that is the last before its send.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

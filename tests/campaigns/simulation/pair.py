@@ -1,7 +1,5 @@
 """Two vaults in memory, and a failover group whose members use the keys of both."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from campaigns.simulation.sql import (

@@ -4,8 +4,6 @@ Where nothing but lasting troubles befall a run, it stops only for what outlasts
 for an instance that is ill. All others are recovered by the second process after that at the latest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Who is asked: they approve, deliver, look at the cloud by hand, and say what they saw."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Losses of a region: each failover group leaves it once, and the HSM that lives on stays as it is."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

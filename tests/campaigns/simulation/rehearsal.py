@@ -1,7 +1,5 @@
 """Rehearsals: whatever dies or gets lost, no copy is left, and the source is left alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from campaigns.simulation.fate import Fate

@@ -1,7 +1,5 @@
 """The shipped recovery as another author would write it: every input and discovery renamed."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

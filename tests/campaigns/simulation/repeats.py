@@ -9,8 +9,6 @@ has a key of it; and what it says is undone is gone.
 Of two hosts that start the same plan, one alone does what cannot be undone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from campaigns.simulation.trace import QUIET_MS, Request, Trace, Written

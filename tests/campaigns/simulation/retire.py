@@ -1,7 +1,5 @@
 """Retirements of a whole key: it is unlinked, disabled and deleted, and deleted only once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Instances that have a second key linked, which protects nothing and is to go."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from campaigns.simulation.hsms import SUFFIX

@@ -1,7 +1,5 @@
 """Rotations of the key that two vaults hold: one new key, one copy, the secondary first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

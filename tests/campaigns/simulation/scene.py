@@ -1,7 +1,5 @@
 """What every simulated recovery begins with: the lost HSM, its inventory, and the plans."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import functools

@@ -5,8 +5,6 @@ service would have answered: a protector whose key is not linked there or not on
 a primary before its secondary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cache

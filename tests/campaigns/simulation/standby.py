@@ -1,7 +1,5 @@
 """Standbys: one is built whole, refreshed whole or not at all, and then takes every instance over."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any

@@ -8,8 +8,6 @@ What has ended is not continued: behind the end stand notes, and behind a cancel
 still comes in; a rollback never becomes a forward run.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import cache

@@ -1,7 +1,5 @@
 """What surrounds the target in memory: its provider, its region, the identity it uses."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from campaigns.simulation.scene import WHERE

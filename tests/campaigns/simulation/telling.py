@@ -1,7 +1,5 @@
 """A story line by line: what stood in the chains and what was sent, for who replays a seed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ The cloud notes what became of a request, the stores what is in the chains; the 
 compares the two. The engine never sees any of it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from drengine.actions.registry import CATALOGUE

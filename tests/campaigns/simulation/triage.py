@@ -1,7 +1,5 @@
 """Databases get their key back: each cause is removed once, however often a process dies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The engine has a budget of time for each kind of trouble (`engine/core/retry`). 
 it must wait out by itself; what lasts longer must stop the run, which goes on when it is resumed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

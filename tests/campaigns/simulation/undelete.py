@@ -1,7 +1,5 @@
 """Recoveries of a deleted HSM: it is asked for once, and again only where a look says it is needed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

@@ -4,8 +4,6 @@ Safety and liveness are told apart: what is unsafe is wrong whenever it happens;
 does not end is wrong because every seed's trouble ends after a while.
 """
 
-from __future__ import annotations
-
 from support.memory_store import MemoryStore
 
 from campaigns.simulation.patience import doubted_unsent, impatient

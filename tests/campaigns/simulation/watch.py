@@ -6,8 +6,6 @@ report says no more than the journal, and that nothing is doubled, are judged at
 `verdict`, `repeats`.)
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Sequence
 from dataclasses import dataclass, field

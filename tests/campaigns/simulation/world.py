@@ -1,7 +1,5 @@
 """One simulated recovery: hosts, their processes, people, and what became of it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from dataclasses import dataclass, field

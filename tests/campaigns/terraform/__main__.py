@@ -1,7 +1,5 @@
 """Check the instructions with real OpenTofu: `python -m campaigns.terraform --tools PREFIX`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Follow the instructions as a person would who thinks of nothing that they don't say."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """A lab with two clients: drengine and OpenTofu. Both get only the lab's environment."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Create an HSM with Terraform, lose it, recover it, and protect it again."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,13 +1,10 @@
 """Play generated walks: `python -m campaigns.walks --seeds N [--seed S]`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile
 import time
 import traceback
-from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 
@@ -16,6 +13,7 @@ from support.launcher import PRODUCT, Launcher
 from campaigns.estates.incidents.terminals import Machines
 from campaigns.harm import count_by_harm, list_by_harm
 from campaigns.parts import add_part_option
+from campaigns.pool import forked_pool
 from campaigns.walks.play import Seen, compare_with_known, play
 from campaigns.walks.route import Route, read_stored_routes, route_of
 from drengine.drills.processes import raise_on_termination
@@ -27,7 +25,7 @@ def main() -> int:
     """Play the seeds; return 1 if one shows a fault."""
     options = _parse_arguments()
     routes, failed, all_faults = options.routes, [], []
-    with ProcessPoolExecutor(min(options.jobs, len(routes))) as workers:
+    with forked_pool(min(options.jobs, len(routes))) as workers:
         playing = workers.map(partial(_play, keep=options.keep), routes)
         for route, (faults, seconds) in zip(routes, playing, strict=True):
             print(f"seed {route.seed}: {route.describe()}")

@@ -1,7 +1,5 @@
 """Judge the messages of the scan's alarm, which runs once at each check. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The lab of a walk, and what happens in it without drengine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path

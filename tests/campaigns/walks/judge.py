@@ -9,8 +9,6 @@
 7. The scan's alarm reports each outage, and its end, and nothing else (`alarm`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The operator of a walk, who checks after each event, and sometimes recovers."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Mapping

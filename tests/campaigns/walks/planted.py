@@ -1,7 +1,5 @@
 """Plant a fault in drengine for each rule about a check. Only the command's own fork has it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path

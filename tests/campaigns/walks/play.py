@@ -1,7 +1,5 @@
 """Play one walk, and collect what the lab contradicts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field

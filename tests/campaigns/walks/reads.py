@@ -5,8 +5,6 @@ can't be read although the lab responds: who is in a group of Entra ID, and whet
 gives no response is only private.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

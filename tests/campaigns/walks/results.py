@@ -4,8 +4,6 @@ A result may count, and need not: the partner of a group's member, a consumer in
 one that also needs a key of another store.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Choose a walk's estate and events from its seed."""
 
-from __future__ import annotations
-
 import random
 import tomllib
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read from the lab's own store what is down. Nothing here asks drengine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the judge of the walks accepts, and what it doesn't."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import replace
 

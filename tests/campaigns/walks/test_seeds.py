@@ -1,7 +1,5 @@
 """Short walks in the lab; `make walks` plays long ones."""
 
-from __future__ import annotations
-
 import pytest
 from support import launcher
 

@@ -1,7 +1,5 @@
 """Rebuild an HSM with a custodian and an approver on Windows: `python -m campaigns.windows`."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

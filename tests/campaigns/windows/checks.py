@@ -1,7 +1,5 @@
 """What must hold after the rebuild. The campaign prints each check's docstring."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The people of a recovery, of whom the approver ines and the custodian ada use Windows."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Run the programs that `.ci/wine` installed: with pipes, or at a Windows console."""
 
-from __future__ import annotations
-
 import codecs
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """drengine's own adapters, signed in to a running lab."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

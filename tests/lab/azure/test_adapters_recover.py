@@ -1,7 +1,5 @@
 """The whole recovery through drengine's own adapters, judged by the lab's call log."""
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections import Counter

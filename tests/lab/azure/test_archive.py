@@ -1,7 +1,5 @@
 """Evidence in blobs that cannot be changed, over HTTPS; and every way in which it cannot be put there."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Everything that uses an HSM's keys is found, and what cannot be read hides nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

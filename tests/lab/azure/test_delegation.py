@@ -1,7 +1,5 @@
 """A SAS that the operator's own sign-in makes, against the lab's Blob service and HSM."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qs
 
 import pytest

@@ -1,7 +1,5 @@
 """A failover group fails over through drengine's own adapter."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.azure.cloud import AzureCloud

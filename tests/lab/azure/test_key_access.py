@@ -1,7 +1,5 @@
 """A key that was deleted, disabled or has expired is usable again by drengine's own requests."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

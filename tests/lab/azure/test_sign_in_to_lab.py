@@ -1,7 +1,5 @@
 """Signing in, each way in a process of its own: azure-cli-core keeps state per process."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import shutil

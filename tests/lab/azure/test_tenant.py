@@ -1,7 +1,5 @@
 """One search finds the users of a key in every subscription, and names what it can't read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

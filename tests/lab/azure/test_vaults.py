@@ -1,7 +1,5 @@
 """The keys of Key Vaults through drengine's own adapter, in a lab that has two of them."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

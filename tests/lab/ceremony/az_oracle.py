@@ -4,8 +4,6 @@ Reads a job a line on standard input (JSON) and answers a line each; one process
 jobs, since loading azure-cli takes longer than a blob.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import sys

@@ -1,7 +1,5 @@
 """A lab whose HSM is lost, custodians with homes of their own, and commands as processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -5,8 +5,6 @@ installs it, else .venv-az; or AZ_PYTHON names its interpreter); without it thes
 with that reason.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

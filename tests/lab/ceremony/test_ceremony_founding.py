@@ -1,7 +1,5 @@
 """A new HSM gets its domain, and a living one new custodians, in the lab over HTTPS."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A recovery whose blob is made by custodians with homes of their own, one with a token."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -4,8 +4,6 @@ Every secret of the ceremony is known here (shares, master key, plain parts, a p
 a PIN, the keys), so each can be looked for. The operator's commands run under strace.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

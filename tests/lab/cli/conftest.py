@@ -1,7 +1,5 @@
 """A lab whose HSM is lost, and one process that carries out commands in it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

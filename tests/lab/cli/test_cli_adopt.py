@@ -1,7 +1,5 @@
 """A plan takes over the HSM that a cancelled run left, and needs no second ceremony for it."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

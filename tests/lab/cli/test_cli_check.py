@@ -1,7 +1,5 @@
 """`drengine check` on a runner that keeps nothing, from an estate's first day to its HSM's loss."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The daily check in `landing-zone`, as an identity with only the roles that --schedule prints."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

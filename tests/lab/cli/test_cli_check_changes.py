@@ -4,8 +4,6 @@ A harmful change is named by the next check and again a week later, and ends whe
 printed remedy. CI plays one change; `make readiness` plays all, and thirty ordinary days.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

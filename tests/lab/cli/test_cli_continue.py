@@ -1,7 +1,5 @@
 """After a cancel, `recover` continues on the HSM that the run has built, and repeats nothing."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections import Counter

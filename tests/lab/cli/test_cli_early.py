@@ -1,7 +1,5 @@
 """In an incident the HSM is created while people decide, and goes if they say no."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

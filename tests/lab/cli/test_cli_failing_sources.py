@@ -4,8 +4,6 @@ Each case is an outage, a source, its failure and a watcher, after one healthy r
 seeded sample, and `make test-long` plays all.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -1,7 +1,5 @@
 """With a kit in a container, the first screen waits for few requests, and a drill for none."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

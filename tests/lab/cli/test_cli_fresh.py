@@ -1,7 +1,5 @@
 """`lab status` tells that an HSM is gone, and `lab up --fresh` builds a lab that has it again."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """The guards of 3 a.m. through the command line and a real lab: refused, and nothing sent."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`drengine init` in the landing zone: the first time, again, after a kill, on a new machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

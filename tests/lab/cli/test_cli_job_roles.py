@@ -3,8 +3,6 @@
 `make permissions` takes away each permission in turn; without it, one is taken from each job.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """A lab whose clock is stopped says how to continue."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

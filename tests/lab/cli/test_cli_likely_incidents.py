@@ -1,7 +1,5 @@
 """What a team without a kit reads in an undelete and in a repair."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

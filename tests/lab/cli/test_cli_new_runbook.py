@@ -1,7 +1,5 @@
 """The runbook that `drengine new` writes works as it is, and isn't recorded as a recovery."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

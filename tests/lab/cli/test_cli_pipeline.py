@@ -1,7 +1,5 @@
 """The example of docs/reference/automation.md works, and what the commands print fits their schemas."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

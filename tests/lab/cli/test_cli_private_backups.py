@@ -1,7 +1,5 @@
 """A recovery from a machine that the firewall of the backups' storage account refuses."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

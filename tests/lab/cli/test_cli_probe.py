@@ -1,7 +1,5 @@
 """`check --probe` in the lab, as an identity with only the roles that --schedule prints."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

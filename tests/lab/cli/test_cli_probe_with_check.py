@@ -1,7 +1,5 @@
 """The probe beside the daily check, with only the roles that --schedule prints."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Two processes and one run: who holds it, and how it is let go."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -3,8 +3,6 @@
 Only the days around a change are checked here; `make readiness` checks all of them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

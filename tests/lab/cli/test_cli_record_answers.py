@@ -1,7 +1,5 @@
 """Answers of a lab, recorded by a command that only reads."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Someone who knows only the name of a lost HSM has a plan that runs, after one command."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

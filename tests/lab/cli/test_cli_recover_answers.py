@@ -1,7 +1,5 @@
 """An answer gives the same plan as its flag, and wrong answers on the way change nothing."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -1,7 +1,5 @@
 """`recover` finds an instance that can't reach its HSM, although its databases are online."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A team without a kit undeletes its HSM, in a subscription with policies."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """In the landing zone, an empty machine recovers with only the kit's address and words."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

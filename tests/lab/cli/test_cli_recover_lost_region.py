@@ -1,7 +1,5 @@
 """With a kit, `recover` leaves a lost region although nothing in that region can be read."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """While a follow-up run is open, `recover` tells a new outage from copies that await reseeding."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from dataclasses import dataclass

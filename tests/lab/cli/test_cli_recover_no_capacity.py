@@ -1,7 +1,5 @@
 """A region takes no new HSM, and `recover` continues in another one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Without a kit, the documented roles are enough, and obstacles are named before the start."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from dataclasses import replace

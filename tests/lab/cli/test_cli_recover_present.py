@@ -1,7 +1,5 @@
 """`recover` starts and ends with a reading of the whole tenant, and drops no input."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """One command leads from a loss to sealed evidence, however often it is killed on the way."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """After a disabled key, `recover` brings a managed instance and a SQL Database server online."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

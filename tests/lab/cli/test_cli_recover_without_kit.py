@@ -1,7 +1,5 @@
 """Without `init`, one command leads from a purged HSM to its recovery, also after Ctrl-C."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

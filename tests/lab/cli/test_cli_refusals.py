@@ -1,7 +1,5 @@
 """What the command line refuses, against a real lab: nothing of it reaches the target."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

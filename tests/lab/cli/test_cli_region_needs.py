@@ -1,7 +1,5 @@
 """The check's remedy for a regional identity works when nothing of the lost region can be used."""
 
-from __future__ import annotations
-
 import json
 import uuid
 

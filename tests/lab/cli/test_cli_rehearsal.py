@@ -1,7 +1,5 @@
 """A newcomer gets from `lab up` into a recovery by pasting what each command prints."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A colleague enables the key while the triage waits at its prompt; the run assigns the role."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

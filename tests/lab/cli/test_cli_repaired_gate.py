@@ -1,7 +1,5 @@
 """A check that is repaired while its gate waits needs only one approval."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

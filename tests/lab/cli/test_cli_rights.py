@@ -1,7 +1,5 @@
 """What the operator may not do is told before anybody is woken up, and refuses nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 pytestmark = pytest.mark.slow

@@ -1,7 +1,5 @@
 """`drengine scan` in the lab: what it reads, what it says it couldn't, and that it only reads."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The scan's alarm and its jobs in the lab, with only the role Reader."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A scan keeps what it has read, whatever else is throttled, hangs or comes too late."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from dataclasses import replace
 

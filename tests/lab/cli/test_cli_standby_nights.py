@@ -4,8 +4,6 @@ Keys are made, rotated and deleted every day. The first nights are played here, 
 thirty.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A tabletop from plan to report, in a lab whose log shows what was changed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -4,8 +4,6 @@
 session are in three subscriptions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

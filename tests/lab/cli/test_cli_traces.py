@@ -1,7 +1,5 @@
 """The trace of a whole run in a lab, compared with the lab's log of calls."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The scan, both watchers and the daily check report a restored database beside its source."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """In the landing zone, the daily check predicts what `recover` does after each loss."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

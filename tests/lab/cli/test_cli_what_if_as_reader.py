@@ -1,7 +1,5 @@
 """The first contact: `recover --what-if --hsm NAME` with only Reader, on an empty machine."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

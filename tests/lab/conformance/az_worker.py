@@ -6,8 +6,6 @@ the exit code, what az printed, and what it wrote to standard error. The command
 az's own entry point, unmodified; only the start of a new process is saved.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -5,8 +5,6 @@ absent the tests of that client are skipped. Every command is recorded with the 
 that it made, for a table (see `table.py`).
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ recorded there: its requests (names and ids of that run shortened) and its resul
 management.azure.com; hosts are shown without their first label.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

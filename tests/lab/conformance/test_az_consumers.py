@@ -1,7 +1,5 @@
 """The az command line makes, reads and changes what else uses keys of an HSM."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The unmodified az reads back what drengine writes when it undeletes and protects a private HSM."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The official recovery procedure and the life of a HSM, by the unmodified az."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

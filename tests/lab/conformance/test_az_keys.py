@@ -1,7 +1,5 @@
 """Keys, roles and vaults, by the unmodified az."""
 
-from __future__ import annotations
-
 import base64
 import json
 import uuid

@@ -1,7 +1,5 @@
 """The commands that the scan prints and that its guide page shows, run by the unmodified az."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

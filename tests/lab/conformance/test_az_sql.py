@@ -1,7 +1,5 @@
 """Managed instances, failover groups, storage and private networks, by the unmodified az."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands that protect the backups and the kit from a deletion, run by the unmodified az."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

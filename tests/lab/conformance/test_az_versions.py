@@ -1,7 +1,5 @@
 """The commands that drengine prints use no API version of Key Vault that Azure retires."""
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The JavaScript SDKs and curl on a lab, in the environment that `lab exec` makes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

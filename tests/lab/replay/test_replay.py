@@ -9,8 +9,6 @@ What remains different is listed in DIFFERENCES with its reason; a difference th
 listed fails, and so does a line of the list that is not needed any more.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

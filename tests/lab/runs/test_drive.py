@@ -1,7 +1,5 @@
 """Runs are created and driven without the command line, in any thread."""
 
-from __future__ import annotations
-
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A plan gets its HSM's kit in any folder, and then runs with that kit's people or not at all."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

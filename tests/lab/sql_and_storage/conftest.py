@@ -1,7 +1,5 @@
 """A running lab for the storage and SQL clients, reached through its proxy only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path

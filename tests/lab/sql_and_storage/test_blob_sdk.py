@@ -1,7 +1,5 @@
 """The lab's blob storage driven by azure-storage-blob, sync and aio, over HTTPS."""
 
-from __future__ import annotations
-
 import datetime as dt
 import os
 import uuid

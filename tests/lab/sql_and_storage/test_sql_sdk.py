@@ -1,7 +1,5 @@
 """The lab's SQL Managed Instance driven by azure-mgmt-sql, sync and aio, over HTTPS."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

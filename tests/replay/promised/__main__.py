@@ -5,8 +5,6 @@ Samples name the machine that they come from, so give it a name that says nothin
     unshare --uts sh -c 'hostname recovery-host; ../.venv/bin/python -m replay.promised COMMIT'
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 Run as `python -m replay.promised.alarm_samples COMMIT` in `tests/`.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """What a recovery by itself does not need: the other commands that print JSON, in the same lab."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 Additions are no breach, unless somebody who keeps to the old list must now say more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

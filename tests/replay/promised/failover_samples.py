@@ -4,8 +4,6 @@ Run as `python -m replay.promised.failover_samples COMMIT` in `tests/`, on a mac
 as `replay.promised` describes.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -8,8 +8,6 @@ the worker has gone, that gate is approved and a third run is submitted: no proc
 Where the release has holds, everything is then held, and the third run is released.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Samples of what is left after an incident: its folder, a signed closure and `drengine.lock`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final

@@ -8,8 +8,6 @@ Run as `python -m replay.promised.job_samples COMMIT` in `tests/`, on a machine 
 `replay.promised` describes.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

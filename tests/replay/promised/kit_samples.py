@@ -4,8 +4,6 @@ Ines has answered one gate through the kit, and no process has read her reply. A
 unsent, and the result of the last daily check is queued, because the kit was down.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

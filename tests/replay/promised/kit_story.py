@@ -4,8 +4,6 @@ Olga owns the kit and operates. Ines and Ivan approve. Each of them has a home o
 Releases before the kit can't tell this story.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path

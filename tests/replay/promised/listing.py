@@ -1,7 +1,5 @@
 """The list of what a version offers, made from its own command line and its own files."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

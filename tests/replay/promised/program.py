@@ -1,7 +1,5 @@
 """The drengine of one commit, called by its command line only."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """The code of a released commit, where this checkout's history has it."""
 
-from __future__ import annotations
-
 import atexit
 import io
 import shutil

@@ -3,8 +3,6 @@
 One archive a release: its parts repeat each other, and pack well together.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

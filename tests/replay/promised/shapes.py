@@ -4,8 +4,6 @@ A shape is flat: `{"steps[].status": "string"}`. Names that differ from run to r
 addresses) stand as `*`. Several types of one member stand together: `null|string`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -4,8 +4,6 @@ Every command, option, exit code and document here was offered by a released ver
 story calls must stay: it is changed for a later release only by what that release adds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

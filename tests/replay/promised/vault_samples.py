@@ -4,8 +4,6 @@ Run as `python -m replay.promised.vault_samples COMMIT` in `tests/`, on a machin
 `replay.promised` describes.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

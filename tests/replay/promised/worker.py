@@ -8,8 +8,6 @@ A line of standard input is a request, a line of standard output the answer, bot
 What the commands print goes to files.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

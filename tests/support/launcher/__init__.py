@@ -20,8 +20,6 @@ Both kinds have the network guard. A fork differs from a new interpreter in thes
 - It has its own process group. Killing the client's group kills the fork, but not its children.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import select

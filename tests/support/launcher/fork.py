@@ -1,7 +1,5 @@
 """Turn a fork of the server into the process that a client asked for."""
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import faulthandler

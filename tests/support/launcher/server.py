@@ -4,8 +4,6 @@ The server has no threads and opens no database, so a fork is as good as a new p
 when its standard input is closed. It must also work with older versions of drengine.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import importlib

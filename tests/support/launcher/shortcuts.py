@@ -1,7 +1,5 @@
 """How drengine is made cheaper in tests. The product has no switch for any of this."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The private endpoints and DNS records of a lost HSM, and the step that puts them back."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Two managed instances whose secondary databases are seeded again, and the steps that do it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What the engine tells an action about its runbook."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.action import Action, StepContext, Verified

@@ -1,7 +1,5 @@
 """The shipped runbooks and the catalogue fit each other, and every action says its way by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A backup of `prod-dr` is never taken for one of `prod`, wherever folders are looked at."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A geo-restore's plan knows which instances can't take a backup."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.geo_restore.plan_restore import is_older_policy

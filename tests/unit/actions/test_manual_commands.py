@@ -1,7 +1,5 @@
 """The az commands that do a step by hand: they name what the plan knows."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What actions, facts and rules say that they need is what their code reads."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json
@@ -86,6 +84,8 @@ def functions(start: Any) -> Iterator[FunctionType]:
         if not isinstance(one, (type, FunctionType)) or one in seen:
             continue
         seen.add(one)
+        if one.__name__ == "__annotate__":  # Python writes it, with the source of its whole class
+            continue
         if not one.__module__.startswith(READING_PACKAGES) or one.__name__ in TAKE_ANY_TYPE:
             continue
         if isinstance(one, type):

@@ -1,7 +1,5 @@
 """Which rights a runbook needs where, and which of them whoever is signed in lacks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a plan says of the roles inside an HSM and on the container, and when it says nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

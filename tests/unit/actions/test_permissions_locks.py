@@ -1,7 +1,5 @@
 """Which locks and deny assignments refuse a step, and what a plan says about them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Work counts as somebody else's only if the plan saw it undone, and Azure now shows it done."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """Every action, fact and discovery is registered, and describes itself completely."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from dataclasses import asdict, replace

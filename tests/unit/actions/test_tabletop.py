@@ -1,7 +1,5 @@
 """What a tabletop puts in the place of outputs does for every expression of the shipped runbooks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Without an inventory nobody takes a guess at whose keys there are, and nothing crashes."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -4,8 +4,6 @@ Everything that arrives is counted. A script decides what happens to a request o
 read completely: an answer, or a connection that breaks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import ipaddress

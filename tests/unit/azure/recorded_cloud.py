@@ -1,7 +1,5 @@
 """drengine's real clients, pipeline and transport, with Azure's recordings in place of sockets."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

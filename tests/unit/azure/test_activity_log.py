@@ -1,7 +1,5 @@
 """The activity log tells since when databases miss their key."""
 
-from __future__ import annotations
-
 import asyncio
 from urllib.parse import parse_qs, urlsplit
 

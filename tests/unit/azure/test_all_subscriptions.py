@@ -1,7 +1,5 @@
 """A read across subscriptions tells apart what is there, what is absent, and what is unknown."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """What a recorded answer keeps, and that no secret or name is in it."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """API versions: the newest that was tested and the cloud offers; a person may choose one."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qs, urlsplit
 
 import pytest

@@ -1,7 +1,5 @@
 """A large file is kept whole, and what does not read back as it was written is not locked away."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

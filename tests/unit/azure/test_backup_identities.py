@@ -1,7 +1,5 @@
 """Find the identities that may write the backups, wherever their role is assigned."""
 
-from __future__ import annotations
-
 import pytest
 
 SUBSCRIPTION = "/subscriptions/22222222-2222-4222-8222-222222222222"

@@ -1,7 +1,5 @@
 """What the listing of a backup container shows: folders in any letter case, tiers, refusals."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import AzureError

@@ -1,7 +1,5 @@
 """The fields of a SAS, and what the read of one blob says about its key."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qsl
 
 import pytest

@@ -1,7 +1,5 @@
 """Calls that block: nobody waits for them longer than they want to."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Sign-in and services trust the same certificate authorities, and use the same proxy."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """An azure-cli-core that lacks what the sign-in uses is named as the cause."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from types import ModuleType

@@ -1,7 +1,5 @@
 """A session that was closed leaves nothing behind, whatever the other side does."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import warnings

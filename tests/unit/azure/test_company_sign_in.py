@@ -1,7 +1,5 @@
 """Workload identity, managed identity, a new token after a 403, and a sign-in without MFA."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """The search for consumers finds each kind that uses a key, and asks no more than it must."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

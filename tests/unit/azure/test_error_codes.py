@@ -1,7 +1,5 @@
 """A service may change the letter case of an error code; what is done next does not change."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.backups import backup_and_restore

@@ -1,7 +1,5 @@
 """The what-if recognizes a failed read in an obstacle: from the response, through a real rule."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A read that keeps failing while a region is lost is retried only the first time."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.azure.cloud import AzureCloud

@@ -1,7 +1,5 @@
 """What never leaves, never comes back, and is never written down."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import json

@@ -1,7 +1,5 @@
 """An HSM is updated with PATCH; PUT is the exception, and writes back exactly what was read."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Only an error about the key or the path to it is a failure; anything else is "not tested"."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.estate.consumers.key_validation import KeyValidation

@@ -1,7 +1,5 @@
 """Reading lists: what is no list does not say that there is nothing, and every list has an end."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

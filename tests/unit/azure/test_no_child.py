@@ -1,7 +1,5 @@
 """Loading Azure's libraries starts no process: a child would inherit the environment."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

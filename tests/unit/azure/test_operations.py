@@ -1,7 +1,5 @@
 """What the status words of the services mean."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A proxy's address is read as `az` reads it, and its password appears in no message or record."""
 
-from __future__ import annotations
-
 import base64
 import sys
 

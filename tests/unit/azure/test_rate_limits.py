@@ -1,7 +1,5 @@
 """All reads of a process share one limit and Azure's budgets."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

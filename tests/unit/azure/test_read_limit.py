@@ -1,7 +1,5 @@
 """Under a time limit, a read that is too late or throttled fails by itself, and delays no other."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A region that leaves reads without a response is waited for once, and only that region."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.azure.read_timeouts import (

@@ -1,7 +1,5 @@
 """What happens to a request that only reads: bounded patience, and plain words at the end."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """drengine's own readers understand the responses that real Azure gave to other projects."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """A name is looked up in DNS only where the answer shows this machine's path to Azure."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Reading errors and waits out of answers."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """What happens to a request that changes something: once on the wire, and an honest result."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

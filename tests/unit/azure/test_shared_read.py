@@ -1,7 +1,5 @@
 """Callers share a read only if it starts after they have asked."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

@@ -1,7 +1,5 @@
 """Tokens are cached, renewed early, and dropped when they are refused."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

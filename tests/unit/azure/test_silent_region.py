@@ -1,7 +1,5 @@
 """Reads of a region that hangs end at a deadline, and later ones aren't sent."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.key_use import ask_written_off

@@ -1,7 +1,5 @@
 """What the subscription says of providers, regions and identities."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.azure.activity_log import find_last_change

@@ -1,7 +1,5 @@
 """The full undelete request follows only a policy's definite refusal of the short one."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

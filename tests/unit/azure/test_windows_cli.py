@@ -1,7 +1,5 @@
 """Under WSL, `az` may be the Windows program, whose sign-in drengine can't read."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.azure.auth import _not_signed_in_error

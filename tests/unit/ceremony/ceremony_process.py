@@ -1,7 +1,5 @@
 """An open ceremony in a process of its own, and the commands that people run beside it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Fixtures of the ceremony tests: people with keys, domains made by the tests' own writer."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

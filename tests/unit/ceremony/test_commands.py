@@ -1,7 +1,5 @@
 """`drengine ceremony …` as a person or a script meets it."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

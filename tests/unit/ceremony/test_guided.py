@@ -1,7 +1,5 @@
 """`drengine ceremony` without a subcommand: ada and carl use terminals."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """An approval fits on a screen, and never hides what the person who decides must know."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import replace

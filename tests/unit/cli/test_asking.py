@@ -1,7 +1,5 @@
 """What is typed before a decision appears doesn't answer it, except through a pipe."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

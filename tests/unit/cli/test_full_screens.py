@@ -1,7 +1,5 @@
 """Screens with many warnings and changes fit 30 rows, and keep what may never be only counted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

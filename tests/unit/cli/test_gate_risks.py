@@ -3,8 +3,6 @@
 The situations check real requests; see `support/gate_risks.py`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`ceremony init-domain` reports a download as successful only when Azure has shown that."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

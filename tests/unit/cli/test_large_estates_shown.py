@@ -1,7 +1,5 @@
 """What `plan` and `inventory` print stays readable, however large the estate is."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.cli.evidence.inventory import format_counts

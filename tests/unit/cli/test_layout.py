@@ -1,7 +1,5 @@
 """Rows and tables fit the terminal, and lose nothing."""
 
-from __future__ import annotations
-
 import io
 import sys
 from dataclasses import replace

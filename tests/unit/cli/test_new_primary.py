@@ -1,7 +1,5 @@
 """A run says that applications can write only after a failover that it has checked and sent."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A refresh that a standing approval could not pass says what to do about it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a recovery has achieved and lost stays on the screen when its follow-up run stops."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """While hundreds of requests are answered, stderr shows that it goes on."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Names and addresses as `az`, the portal and keys' ids write them."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.addresses import azblob_address, backup_folder, hsm_name, web_address

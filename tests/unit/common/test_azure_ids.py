@@ -1,7 +1,5 @@
 """Ids and key URIs mean the same in each of Azure's spellings."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.azure_ids import is_same_uri, subscription_of

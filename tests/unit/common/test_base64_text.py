@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.base64_text import decode_base64, decode_base64url, encode_base64url

@@ -1,7 +1,5 @@
 """Which warnings a person sees, and how those of one cause are combined."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.cautions import (

@@ -1,7 +1,5 @@
 """Failpoints: off unless asked for, few, and never in an incident."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

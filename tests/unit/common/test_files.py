@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import errno
 import os
 import stat
@@ -136,3 +134,18 @@ def test_a_replaced_file_that_is_not_synced_is_the_new_one_and_says_so(tmp_path,
     assert not files.replace_file(path, b"new")
     assert path.read_bytes() == b"new"
     assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"), [(".", True), ("file", True), ("other", False), ("file/below", False)]
+)
+def test_a_path_is_present_if_something_is_there(tmp_path, name, expected):
+    (tmp_path / "file").touch()
+    assert files.is_present(tmp_path / name) is expected
+
+
+def test_a_path_that_cannot_be_looked_up_does_not_count_as_absent(tmp_path):
+    (tmp_path / "loop").symlink_to("loop")
+    with pytest.raises(OSError, match="loop") as raised:
+        files.is_present(tmp_path / "loop" / "file")
+    assert raised.value.errno == errno.ELOOP

@@ -1,7 +1,5 @@
 """Several things at once: in order, and none left behind."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

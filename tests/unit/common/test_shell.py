@@ -1,7 +1,5 @@
 """Commands that are printed can be pasted."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common import shell

@@ -1,7 +1,5 @@
 """The machine's clock: what is set in the middle of a run moves nothing but what is told of it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

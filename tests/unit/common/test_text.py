@@ -1,7 +1,5 @@
 """Text as people, Notepad and PowerShell save it."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import InputFileError

@@ -1,7 +1,5 @@
 """Times: one text for each, and what else is read as one."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.times import instant_ms, utc_ms, utc_text

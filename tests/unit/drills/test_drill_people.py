@@ -1,7 +1,5 @@
 """Simulated approvers answer what a run asks now, and stumble over nothing that it asked before."""
 
-from __future__ import annotations
-
 import pytest
 from support.gated_run import GatedRun, Person
 

@@ -1,7 +1,5 @@
 """A drill keeps to its own lab, and leaves no process behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A drill that did not get to its end says why."""
 
-from __future__ import annotations
-
 from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
 

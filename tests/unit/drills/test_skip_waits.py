@@ -1,7 +1,5 @@
 """With `--skip-waits`, a command moves the lab's clock unless a person is needed."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

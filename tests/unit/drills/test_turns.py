@@ -1,7 +1,5 @@
 """A run hands over to the timekeeper only when it can do nothing but wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ The real driver runs a stand-in with each action's declarations. The expected re
 model that sees only the events.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import permutations

@@ -1,7 +1,5 @@
 """A transient refusal is retried; any other one waits for a person."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import AzureError

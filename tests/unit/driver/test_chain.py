@@ -1,7 +1,5 @@
 """The only way to append: a record that the lifecycle refuses never becomes durable."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.simulation.fate import Fate
 from campaigns.simulation.scene import plan

@@ -1,7 +1,5 @@
 """What a run does when the administrators of its adopted HSM change."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

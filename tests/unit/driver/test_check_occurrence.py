@@ -1,7 +1,5 @@
 """An approval is for one outage. `test_approval_timelines` has the events in every order."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a run does when an HSM or a primary that it has written off responds again."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

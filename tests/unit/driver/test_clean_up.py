@@ -1,7 +1,5 @@
 """A run with steps that clean up ends with them: after a failure, a kill and a cancel, too."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What is created while people decide is deleted if they reject, and kept after a failure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands with secrets, read-only commands, and optional commands that must not block a run."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

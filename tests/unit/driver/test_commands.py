@@ -1,7 +1,5 @@
 """Commands that a runbook names: run once, looked at by their check, and never with our secrets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A step reads each resource once, but reads again before what cannot be undone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

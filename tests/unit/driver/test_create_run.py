@@ -1,7 +1,5 @@
 """A practice makes two HSMs: both names are its own, and both are cleaned up in their order."""
 
-from __future__ import annotations
-
 from drengine.actions.registry import REGISTRY
 from drengine.common.ids import RunId
 from drengine.driver.create_run import reserved_targets

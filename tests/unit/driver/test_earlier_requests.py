@@ -1,7 +1,5 @@
 """A request that a cancelled run has left in flight is followed, and not sent again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import pytest

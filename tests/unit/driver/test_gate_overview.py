@@ -1,7 +1,5 @@
 """A request has its gate's number, and the same deadline and backup as the plan."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from dataclasses import replace

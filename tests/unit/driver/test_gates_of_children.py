@@ -1,7 +1,5 @@
 """What a gate of a parent run does while its child runs work."""
 
-from __future__ import annotations
-
 import pytest
 from support.two_step_run import RUN, TwoStepRun
 

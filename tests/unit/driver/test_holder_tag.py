@@ -1,7 +1,5 @@
 """The holder tag: read before each request, and set after a take-over."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What lies in the inbox is taken in, whatever it is: nothing in it may block a run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

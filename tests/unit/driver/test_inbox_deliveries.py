@@ -1,7 +1,5 @@
 """A delivered file and the transcript of the ceremony that made it, as the engine takes them in."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The driver in a simulated world: what a person would see, and what the cloud saw."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

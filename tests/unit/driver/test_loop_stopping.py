@@ -1,7 +1,5 @@
 """A process that is asked to stop does so, whatever the service does, and records why."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from typing import Any

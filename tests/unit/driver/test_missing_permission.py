@@ -1,7 +1,5 @@
 """A request that Resource Manager refuses for a missing permission."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a send, a gate and a person's word do to a run, by the real driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Polling and reading back a rollback's own operation."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

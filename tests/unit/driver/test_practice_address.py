@@ -1,7 +1,5 @@
 """A practice that already costs a week of billing waits until its machine is allowed again."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A gate that asks again says why and what is done, and can ask whatever the run has changed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A step that waits out an outage writes few records, and shows few lines."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

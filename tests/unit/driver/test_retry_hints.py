@@ -1,7 +1,5 @@
 """No error of the engine or of an action goes without a next step."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Whole recoveries while a service is down for minutes, or an instance refuses permanently."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.simulation.fate import Fate
 from campaigns.simulation.troubles import MINUTE_MS, Gone, Kind, Outage, Troubles

@@ -1,7 +1,5 @@
 """A transient failure is retried up to its time limit, and nothing is retried forever."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from types import SimpleNamespace

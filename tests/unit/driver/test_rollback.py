@@ -1,7 +1,5 @@
 """Rolling back: only what may have had an effect, last first, read back, safe to interrupt."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.simulation.fate import Fate
 from campaigns.simulation.world import simulate

@@ -1,7 +1,5 @@
 """The guards that a plan can already check: those of steps that no changing request precedes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

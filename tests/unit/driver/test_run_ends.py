@@ -1,7 +1,5 @@
 """A child run that can't do its work, and need not, ends without stopping its parent."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import pytest

@@ -1,7 +1,5 @@
 """When an operation is first polled after its request was accepted."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import SimpleNamespace
 

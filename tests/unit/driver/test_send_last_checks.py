@@ -1,7 +1,5 @@
 """Signals that arrive during a step's last checks, and what is known about a request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """In a run of a stored runbook, an expression that `validate` refuses stops only its own step."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """With switch_consumers, a recovery gives every consumer its key in one phase."""
 
-from __future__ import annotations
-
 import dataclasses
 from functools import cache
 

@@ -1,7 +1,5 @@
 """A temporary effect is removed before a run fails or is cancelled, and the run stays resumable."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

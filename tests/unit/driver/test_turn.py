@@ -1,7 +1,5 @@
 """A worker leaves a run while Azure works, and another process continues as if nothing were."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

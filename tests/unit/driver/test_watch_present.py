@@ -1,7 +1,5 @@
 """A recovery that waits at its gate reads the present, and records only what has changed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import replace

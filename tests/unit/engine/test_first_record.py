@@ -1,7 +1,5 @@
 """A record 0 without `actions` gets them when it is read, and stays as it was stored."""
 
-from __future__ import annotations
-
 import pytest
 from support.memory_store import MemoryStore
 

@@ -1,7 +1,5 @@
 """A process folds each record once, and still gets the state of the journal that it reads."""
 
-from __future__ import annotations
-
 import pytest
 from support.memory_store import MemoryStore
 

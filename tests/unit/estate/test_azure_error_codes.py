@@ -1,7 +1,5 @@
 """The table of Azure's error codes covers the specification, and decides retries and proofs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

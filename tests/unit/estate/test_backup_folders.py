@@ -1,7 +1,5 @@
 """Whose backup a folder is, by its whole name."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.estate.backup_folders import folder_time_ms, is_folder_of

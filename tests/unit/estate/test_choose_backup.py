@@ -1,7 +1,5 @@
 """Every plan prefers a backup from before the loss, with the protectors, and of a plausible size."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 

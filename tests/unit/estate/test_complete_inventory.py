@@ -1,7 +1,5 @@
 """Unknown never replaces known: the merge of a new inventory with the previous one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What is decided about a finding or task stays the same when its sentence is reworded."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`estate.inventory` declares every key that inventories have, of this release and earlier ones."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tarfile

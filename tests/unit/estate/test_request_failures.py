@@ -1,7 +1,5 @@
 """Why a request failed, from the response as Azure sends it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixtures of the evidence tests: stores, and stories told to them."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import pytest

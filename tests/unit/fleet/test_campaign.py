@@ -1,7 +1,5 @@
 """What a campaign's file may say, and which of its drills begin when."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Input files are kept next to the journal; a private key never is."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import InputFileError

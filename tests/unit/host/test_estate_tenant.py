@@ -1,7 +1,5 @@
 """The subscription of the estate's HSM chooses the tenant."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from unittest.mock import AsyncMock

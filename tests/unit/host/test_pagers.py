@@ -1,7 +1,5 @@
 """What the real apprise sends to pagers and chats. Every request is redirected to loopback."""
 
-from __future__ import annotations
-
 import json
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread

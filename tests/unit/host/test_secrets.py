@@ -1,7 +1,5 @@
 """Secrets by reference."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Keys and trust folders, without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import InputError

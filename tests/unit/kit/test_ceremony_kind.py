@@ -1,7 +1,5 @@
 """Only an owner's signature lets sealed shares pass through the kit."""
 
-from __future__ import annotations
-
 import pytest
 from support import kits
 

@@ -1,7 +1,5 @@
 """A message counts in any form that keeps what is signed, and a wrong clock is named."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The daily job's key signs inventories, check results and its own evidence, and nothing else."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import asdict, replace

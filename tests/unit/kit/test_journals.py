@@ -1,7 +1,5 @@
 """A run's copy in the kit counts only as far as an operator signed it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from dataclasses import replace

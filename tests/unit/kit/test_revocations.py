@@ -1,7 +1,5 @@
 """What the kit's acceptances say about revoked access."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from types import SimpleNamespace

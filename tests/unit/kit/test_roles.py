@@ -1,7 +1,5 @@
 """`check` asks for each operator whether the gates could be passed if they started the run."""
 
-from __future__ import annotations
-
 from support import kits
 
 from drengine.kit.roles import gates_of, known_roles, parse_roles

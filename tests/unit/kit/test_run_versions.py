@@ -1,7 +1,5 @@
 """A run follows the versions that owners sign while it is open, and so do both verifiers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import replace

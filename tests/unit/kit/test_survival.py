@@ -1,7 +1,5 @@
 """A kit must outlast the HSM, its region and this machine."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A trust folder adds to a kit's people, and undoes nothing that owners have decided."""
 
-from __future__ import annotations
-
 import pytest
 from support.kits import first_content, public_key, with_person
 

@@ -3,8 +3,6 @@
 They also hold a stolen key that the owners have revoked, and the key of a removed owner.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A recovery that no operator has signed still counts for the next loss and for the daily job."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

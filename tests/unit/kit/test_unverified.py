@@ -1,7 +1,5 @@
 """A person without an operator's key reaches approvers, and gains nothing without two of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A command prints each warning once. It warns of a kit's outage, and of a seal that the kit won't accept."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from threading import Thread
 

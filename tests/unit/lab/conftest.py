@@ -1,7 +1,5 @@
 """A lab without a server: state, clock and settings in a temporary folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Resource Manager lets a principal read 250 times at once, and 25 times a second after that."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

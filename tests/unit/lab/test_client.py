@@ -1,7 +1,5 @@
 """The services of a lab keep their connections to one another while the host can be reached."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,7 +1,5 @@
 """Private endpoints, zone groups and records, as a client of Resource Manager sees them."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, replace

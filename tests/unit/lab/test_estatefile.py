@@ -1,7 +1,5 @@
 """An estate file is read, or refused with the place of what is wrong."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -98,7 +96,8 @@ def test_json_is_read_and_has_sizes(tmp_path: Path) -> None:
         ("[1, 2]\n", r":1:1: expected an object"),
         ("", r":1:1: expected an object"),
         ("!!python/object/apply:os.system [x]\n", r":1:1: could not determine"),
-        ("keys: " + "[" * 30_000, r"line 1 is nested more than 12 deep"),
+        ("keys: " + "[" * 12 + "]" * 12, r"line 1 is nested more than 12 deep"),
+        ("keys: " + "[" * 30_000, r":1:\d+: exceeded maximum nesting depth"),
     ],
 )
 def test_a_bad_file_is_refused_with_its_place(tmp_path: Path, text: str, message: str) -> None:

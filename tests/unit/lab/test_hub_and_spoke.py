@@ -1,7 +1,5 @@
 """The hubs of a landing zone: who reaches the HSM by which path, and the log of open HSMs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

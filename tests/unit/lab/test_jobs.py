@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time
@@ -166,5 +164,6 @@ def test_a_job_that_ends_while_the_runner_looks_for_jobs_runs_only_once(
     runner._start_due_jobs()
     monkeypatch.setattr(world.clock, "wall_delay", end_job_first)
     runner._start_due_jobs()
+    may_end.set()
     runner._workers.shutdown(wait=True)
     assert runs == [1]

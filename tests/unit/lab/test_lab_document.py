@@ -1,7 +1,5 @@
 """docs/reference/lab.md names every fault and disaster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import get_args
 

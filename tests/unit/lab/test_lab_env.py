@@ -1,7 +1,5 @@
 """What `eval "$(drengine lab env)"` does to the shell that it is called in."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The rough lab: which kinds a seed chooses, and what each does to a response."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which outages a reading of the tenant has, and which of them concern a command."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

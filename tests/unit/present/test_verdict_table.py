@@ -3,8 +3,6 @@
 The rules compare with what a row says is true, and with what its reads can prove.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The role that `init` writes lets an operator send every revalidation."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from drengine.protect.init import roles

@@ -1,7 +1,5 @@
 """Which safeguards the accounts of the backups and the kit lack."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`init` doesn't sign another HSM's security domain file by mistake."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A command's output is stored without the usual forms of secrets."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

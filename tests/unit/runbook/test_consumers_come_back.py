@@ -3,8 +3,6 @@
 Each is planned as a script would plan it: with its defaults, and only its required inputs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

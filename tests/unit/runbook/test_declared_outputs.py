@@ -1,7 +1,5 @@
 """A declared output is whole, missing, or has a problem that says what it may lack."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.runbook.declared_outputs import MAX_VALUE_BYTES, OutputProblem, OutputReader

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.text import format_duration

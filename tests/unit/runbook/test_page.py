@@ -1,7 +1,5 @@
 """The runbook that docs/reference/runbooks.md builds is valid after each of its parts."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the order of the shipped steps must hold, whatever else changes in them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

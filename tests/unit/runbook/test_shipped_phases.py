@@ -1,7 +1,5 @@
 """The phase ids of the shipped runbooks are a public interface."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 import pytest

@@ -1,7 +1,5 @@
 """Five shipped runbooks have the steps from exchange key to proof. Each difference has a reason."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from drengine.host.runbooks.library import Library, catalogue, shipped_runbook_names

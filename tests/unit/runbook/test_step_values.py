@@ -1,7 +1,5 @@
 """A value in `with` is converted to the type of its parameter, or refused."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import pytest

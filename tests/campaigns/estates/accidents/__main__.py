@@ -1,7 +1,5 @@
 """Play generated accidents: `python -m campaigns.estates.accidents --seeds N [--seed S]`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile
@@ -9,7 +7,6 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import cache, partial
 from itertools import count, islice
@@ -25,6 +22,7 @@ from campaigns.estates.incidents.terminals import Machines
 from campaigns.estates.teams import AZ
 from campaigns.harm import count_by_harm, list_by_harm
 from campaigns.parts import add_part_option
+from campaigns.pool import forked_pool
 from drengine.drills.processes import raise_on_termination
 
 _PROGRAM = "python -m campaigns.estates.accidents"
@@ -35,7 +33,7 @@ def main() -> int:
     options = _parse_arguments()
     accidents = options.accidents
     results = {}
-    with ProcessPoolExecutor(min(options.jobs, len(accidents))) as workers:
+    with forked_pool(min(options.jobs, len(accidents))) as workers:
         playing = workers.map(partial(_play, keep=options.keep), accidents)
         for accident, (played, seconds) in zip(accidents, playing, strict=True):
             results[accident] = played

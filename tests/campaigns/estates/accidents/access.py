@@ -1,7 +1,5 @@
 """Read from the lab's own store which links are broken, and who has which access."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -73,7 +71,7 @@ def _reaches(tx: Tx, user: User, hsm: sql.Doc, *, is_sql_trusted: bool) -> bool:
         is_private = bool(vnet) and network.route(tx, vnet, state.host_of(hsm["name"]))
         origin = network.Origin("192.0.2.1", private=is_private, trusted=is_sql_trusted or not vnet)
         network.require_access(tx, hsm, origin)
-    except (network.NoRoute, LabFault):
+    except network.NoRoute, LabFault:
         return False
     return True
 

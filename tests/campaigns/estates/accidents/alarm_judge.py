@@ -1,7 +1,5 @@
 """Judge the scan's alarms and all-clears, for each store or group and each kind of outage. Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple

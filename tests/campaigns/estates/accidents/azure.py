@@ -1,7 +1,5 @@
 """The lab of an accident: the operator's account, the disasters, and repairs by other people."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

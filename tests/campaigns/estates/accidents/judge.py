@@ -1,7 +1,5 @@
 """Hold what drengine said and did in an accident against the lab. Each function yields faults."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The operator of an accident, who knows only the screen and passes on the commands on it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import ExitStack, nullcontext

@@ -1,7 +1,5 @@
 """Play an accident from `init` to the end of `recover`, and collect what the lab contradicts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace

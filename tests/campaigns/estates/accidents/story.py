@@ -1,7 +1,5 @@
 """Turn a seed into one or two accidents, an estate, and the people who are there."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The judge of the scan's alarm decides for each store and kind of outage."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaigns.estates.accidents.alarm_judge import Incident, wrong_all_clears, wrong_repeats

@@ -1,7 +1,5 @@
 """The judge of accidents accepts what is true, and finds each kind of false statement."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaigns.estates.accidents import judge, vault_judge

@@ -1,7 +1,5 @@
 """Whole accidents in the lab; `make accidents` plays many."""
 
-from __future__ import annotations
-
 import pytest
 from support import launcher
 

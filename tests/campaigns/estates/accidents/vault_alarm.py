@@ -1,7 +1,5 @@
 """Run the scan's alarm around an accident in vaults, as a job that has only the role Reader."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack
 

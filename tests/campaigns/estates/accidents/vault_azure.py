@@ -1,7 +1,5 @@
 """The lab of an accident in vaults: who has access to them, and the disasters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hold a repair in vaults to what it must leave alone. Each function yields faults."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 

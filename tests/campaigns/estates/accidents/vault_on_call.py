@@ -1,7 +1,5 @@
 """The operator of an accident in vaults."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

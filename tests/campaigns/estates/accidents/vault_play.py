@@ -1,7 +1,5 @@
 """Play an accident in vaults, and collect what the lab contradicts."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack

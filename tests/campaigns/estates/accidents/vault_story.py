@@ -1,10 +1,7 @@
 """Turn a seed into one or two accidents in Key Vault vaults, and an estate that uses them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
-from typing import TypeVar
 
 from campaigns.estates.accidents.story import (
     LINKS,
@@ -36,7 +33,6 @@ _CHANCES = {
     "no-kit": 0.75,
     "noticed-late": 0.25,
 }
-_Consumer = TypeVar("_Consumer", InstanceSpec, ConsumerSpec)
 
 
 def has_vaults(seed: int) -> bool:
@@ -96,7 +92,7 @@ def vault_estate_of(accident: Accident) -> EstateSpec:
         other_keys = tuple(replace(key, name=f"{key.name}-two") for key in keys)
         second, in_second = replace(first, name=SECOND, keys=other_keys), names[1::2]
 
-    def move(consumer: _Consumer) -> _Consumer:
+    def move[Consumer: (InstanceSpec, ConsumerSpec)](consumer: Consumer) -> Consumer:
         if not consumer.key:
             return consumer
         if consumer.name in in_second:

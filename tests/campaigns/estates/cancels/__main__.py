@@ -1,14 +1,11 @@
 """Cancel each way to recover at each of its moments; `play` has the rules."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex
 import sys
 import tempfile
 import traceback
-from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 from random import Random
@@ -19,6 +16,7 @@ from campaigns.estates.cancels.play import NAMES, Cancelled, play
 from campaigns.estates.incidents.terminals import Machines
 from campaigns.harm import list_by_harm
 from campaigns.parts import add_part_option
+from campaigns.pool import forked_pool
 from drengine.drills.processes import raise_on_termination
 
 _LONGEST_FAULT = 600
@@ -38,7 +36,7 @@ def main() -> int:
     play_story = partial(_play, keep=options.keep)
     stories = [(way, moment) for way in options.ways for moment in options.at or ()]
     failed = 0
-    with ProcessPoolExecutor(options.jobs) as workers:
+    with forked_pool(options.jobs) as workers:
         plain = [] if options.at else [(way, "") for way in options.ways]
         for (way, _), played in zip(plain, workers.map(play_story, plain), strict=True):
             failed += _report(way, "", played)

@@ -9,8 +9,6 @@ Besides the rules of every generated incident:
 - The record and `verify` say the same.
 """
 
-from __future__ import annotations
-
 import html
 import re
 import signal

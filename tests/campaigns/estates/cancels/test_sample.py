@@ -1,7 +1,5 @@
 """A few cancels in the lab; `make cancels` plays all."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

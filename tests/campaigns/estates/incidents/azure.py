@@ -1,7 +1,5 @@
 """What happens in the lab without drengine: changes by other teams, and losses."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read from the lab's own store which backups can be restored, and which keys they hold."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The procedure: https://learn.microsoft.com/azure/key-vault/managed-hsm/disaster-recovery-guide
 """
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Describe the estate of a story to the lab."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

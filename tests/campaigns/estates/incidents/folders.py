@@ -1,7 +1,5 @@
 """Fill the operator's folder, as somebody else did long before the loss."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The people of a story never see this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path

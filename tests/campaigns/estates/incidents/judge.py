@@ -1,7 +1,5 @@
 """Hold what drengine did and said in an incident against the lab. Each function yields faults."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

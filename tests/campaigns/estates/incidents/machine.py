@@ -5,8 +5,6 @@ warnings, and reports when its run only waits. This module also runs beside olde
 drengine, so it must not import the rest of the campaign.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import importlib

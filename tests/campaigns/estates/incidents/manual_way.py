@@ -1,7 +1,5 @@
 """The database team follows the printed procedure that reseeds a failover group, step by step."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from subprocess import CompletedProcess

@@ -1,7 +1,5 @@
 """Judge what a team's webhook has received: requests for people, alarms and all-clears."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The operator: runs `recover`, calls the people whom it names, and passes on its tasks."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 What one person tells another is read from the first one's screen.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

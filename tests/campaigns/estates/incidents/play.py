@@ -1,7 +1,5 @@
 """Play a story from `init` to the days after, and collect what the lab contradicts."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -5,8 +5,6 @@ that drengine gives while it works, as opposed to those of a plan, a gate or a f
 recognized by the module that gives them, so that their wording is free.
 """
 
-from __future__ import annotations
-
 import builtins
 import math
 import re

@@ -1,7 +1,5 @@
 """Turn a seed into the ingredients of a story."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Collection
 from dataclasses import dataclass, replace

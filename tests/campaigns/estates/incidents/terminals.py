@@ -1,7 +1,5 @@
 """Terminals in which people run commands, and the lab's clock, which moves only while runs wait."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

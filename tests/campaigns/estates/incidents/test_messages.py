@@ -1,7 +1,5 @@
 """The judges of messages and screens accept what is right, and find each kind of fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from campaigns.estates.incidents import messages, screens

@@ -1,7 +1,5 @@
 """Four generated incidents in the lab; `make estates` plays many."""
 
-from __future__ import annotations
-
 import pytest
 from support import launcher
 

@@ -1,7 +1,5 @@
 """The judge of times fails for each flattering time, and accepts those that are true or late."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -4,8 +4,6 @@ A time may be later than the truth, because drengine has to observe an event. It
 by more than a poll.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Run the probe around each loss, and have its messages judged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from campaigns.estates.incidents import messages

@@ -1,7 +1,5 @@
 """What a diagnosis concludes from the keys that Resource Manager shows."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

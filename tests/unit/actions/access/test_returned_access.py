@@ -1,7 +1,5 @@
 """A result names revoked access that the recovered HSM has again."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

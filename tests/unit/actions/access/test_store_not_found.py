@@ -1,7 +1,5 @@
 """What the read of a missing key proves, if Resource Manager didn't show its store."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The target's own backup is neither too old nor too young for the restore, whichever counts."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Only a certain obstacle at the storage refuses a plan."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A living HSM goes back to the backup from before a restore, and nobody loses a key unseen."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """After a recovery, each consumer and each setting counts only if it was read as right."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

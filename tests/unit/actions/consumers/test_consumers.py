@@ -1,7 +1,5 @@
 """The consumers of an HSM's keys: found, put in order, and told where a run cannot switch them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """The reader gets from Azure what decides whether a consumer has its key."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

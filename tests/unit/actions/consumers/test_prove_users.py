@@ -1,7 +1,5 @@
 """The search at the end of a recovery records who still lacks the key, and what it can't see."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from dataclasses import dataclass, field, replace

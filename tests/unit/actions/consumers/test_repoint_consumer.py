@@ -1,7 +1,5 @@
 """Consumers are switched once, left alone where somebody moved them, and told where they refuse."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

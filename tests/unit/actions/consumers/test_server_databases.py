@@ -1,7 +1,5 @@
 """Which databases of a SQL Database server count against it: pools do, own keys don't."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock

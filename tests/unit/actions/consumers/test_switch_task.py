@@ -1,7 +1,5 @@
 """The task for a refused switch never just repeats the request that Azure has refused."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

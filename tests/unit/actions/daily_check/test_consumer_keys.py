@@ -1,7 +1,5 @@
 """The daily check names the consumers that lack their key, also those left on a predecessor."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

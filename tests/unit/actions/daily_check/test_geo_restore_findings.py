@@ -1,7 +1,5 @@
 """The daily check and the forecast name the instances that depend on a geo-restore."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.daily_check.geo_restores import geo_restore_findings

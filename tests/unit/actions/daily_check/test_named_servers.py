@@ -1,7 +1,5 @@
 """Each SQL Server that the kit names is checked daily, and gets a task after a recovery."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A key that ends soon is told with what its end means for whoever uses it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 

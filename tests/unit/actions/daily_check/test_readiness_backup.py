@@ -1,7 +1,5 @@
 """A daily backup that stays blocked is a finding, so that the rest of the check still runs."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What the input `expires` of a readiness check names: near dates, far ones, and typing errors."""
 
-from __future__ import annotations
-
 from support.fake_reads import context
 
 from drengine.actions.daily_check.readiness import expiry_findings, invalid_date_findings

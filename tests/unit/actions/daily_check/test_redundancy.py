@@ -1,7 +1,5 @@
 """The check reports lost redundancy, and a recovery names what older backups still need."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

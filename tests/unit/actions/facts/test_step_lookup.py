@@ -1,7 +1,5 @@
 """Facts find a step by what it does, not by its id."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The name of a new HSM is judged while a region is down, and while the run creates the HSM."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What is read of the place in which the target is to be created."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Instances and databases that are newer than the inventory count for the protection."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The follow-up run takes over what a cancelled rebuild has left to people."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

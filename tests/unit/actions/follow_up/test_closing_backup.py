@@ -1,7 +1,5 @@
 """A recovery ends with a backup and an inventory, and neither can keep it from ending."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """After a recovery, people are told what to change in Terraform and Bicep, and no secret leaks."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An HSM gets its source's audit log, Azure roles, locks, identities and retention."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The plan finds this machine's private endpoint, and the first step creates only that one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from unit.actions.fake_endpoints import BY_GROUP, BY_HAND, HUB, NEW, ZONE, Azure, planned, put_back

@@ -1,7 +1,5 @@
 """A follow-up run knows what the earlier runs of its incident have learned."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

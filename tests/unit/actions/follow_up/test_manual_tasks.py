@@ -1,7 +1,5 @@
 """Work for people is checked where it can be; what is open is named with its command."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

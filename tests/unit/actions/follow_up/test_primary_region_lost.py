@@ -1,7 +1,5 @@
 """While an HSM's primary region is lost, nothing is reported as read that was only recorded."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

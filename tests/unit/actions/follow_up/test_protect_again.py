@@ -1,7 +1,5 @@
 """What follows a recovery changes only what its gate lists, and claims only what it has read."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A follow-up run leaves the consumers of a lost region alone until that region responds."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

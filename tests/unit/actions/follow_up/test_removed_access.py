@@ -5,8 +5,6 @@ is played through the follow-up's own comparison and requests, and the rules jud
 afterwards. They are about the story, and know nothing of the decision's inputs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

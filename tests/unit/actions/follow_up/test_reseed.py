@@ -1,7 +1,5 @@
 """A lost copy is dropped only while everything proves that it is one."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

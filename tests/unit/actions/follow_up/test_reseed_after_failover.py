@@ -1,7 +1,5 @@
 """After a failover, copies are dropped only if they took no writes, or their owner gives them up."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from dataclasses import dataclass, field

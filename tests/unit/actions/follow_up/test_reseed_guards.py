@@ -1,7 +1,5 @@
 """Nothing is deleted unless the reseeding can finish; a second loss doesn't prevent it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

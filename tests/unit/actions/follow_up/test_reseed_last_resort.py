@@ -1,7 +1,5 @@
 """The steps of a reseeding test the key, revalidate and wait before they delete anything."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -9,8 +9,6 @@ The rules:
 - That procedure is never the way past a known danger to data.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from itertools import combinations, product

@@ -1,7 +1,5 @@
 """A private HSM gets its endpoints and DNS records back, and nothing else is overwritten."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a restore or takeover turns back is shown, and keeps the estate from being protected."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Without an inventory, people compare only what the incident can have changed."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

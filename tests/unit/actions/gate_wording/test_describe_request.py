@@ -1,7 +1,5 @@
 """The prose of a gate is short, and hides nothing that it doesn't know."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

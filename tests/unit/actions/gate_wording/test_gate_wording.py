@@ -1,7 +1,5 @@
 """Every shipped gate reads as sentences, which say what would be lost and who gets access."""
 
-from __future__ import annotations
-
 import ast
 import gzip
 import json

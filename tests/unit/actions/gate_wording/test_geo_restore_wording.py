@@ -1,7 +1,5 @@
 """The approvers of a geo-restore see what is lost, and what waiting can bring back."""
 
-from __future__ import annotations
-
 import pytest
 from support.gate_facts import OLD, changed, first_screen
 

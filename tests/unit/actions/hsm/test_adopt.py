@@ -1,7 +1,5 @@
 """Only an HSM of which an ended run's journal proves everything is taken over."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a run concludes from Azure's late or unclear responses about its new HSM."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """A rebuild continues on somebody else's HSM only with known administrators, and keeps its keys."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

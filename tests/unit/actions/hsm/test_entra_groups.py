@@ -1,7 +1,5 @@
 """An instance that has its role through a group gets none of its own, and raises no alarm."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Both HSMs are compared by the versions of their keys, and the original is known again."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

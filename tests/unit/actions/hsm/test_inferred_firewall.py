@@ -1,7 +1,5 @@
 """Without a record of its settings, a lost HSM counts as private if an endpoint still names it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

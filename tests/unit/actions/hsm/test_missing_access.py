@@ -1,7 +1,5 @@
 """A failed revalidation names the role or key version that the restored HSM lacks."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

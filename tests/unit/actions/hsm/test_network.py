@@ -1,7 +1,5 @@
 """Network rules: every list that the inventory records comes back, and no more is claimed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """A new HSM is requested with the tags, purge protection and firewall that policies require."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A restored key is compared whole: also its expiry, its tags and what it may be used for."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Where a policy forbids public access, the HSM is made without it and people make a way there."""
 
-from __future__ import annotations
-
 import asyncio
 from copy import copy
 from dataclasses import asdict

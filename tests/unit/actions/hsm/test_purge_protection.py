@@ -1,7 +1,5 @@
 """Purge protection is switched on without touching anything else of the HSM."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

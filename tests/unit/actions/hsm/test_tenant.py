@@ -1,7 +1,5 @@
 """An HSM is created or undeleted only in the tenant of its subscription."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A deleted HSM comes back under its own name, and nothing that lives is changed for it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Whoever came into the backup without the inventory knowing is shown before a switch."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A key of any type and size is proved by use: by the lab's own cryptography, with real keys."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """An HSM may hold 5,000 keys with 100 versions each: inventory, plan and proof take them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

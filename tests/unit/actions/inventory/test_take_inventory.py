@@ -1,7 +1,5 @@
 """What an inventory reads by id, reports and keeps when a read fails."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

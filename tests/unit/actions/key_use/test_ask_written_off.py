@@ -1,7 +1,5 @@
 """Which responses show that a written-off HSM or primary is back."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Where many HSMs share a subscription, a recovery's plan doesn't ask the instances of all."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A stopped managed instance is named where it uses the HSM, and is otherwise left alone."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each case of the decision whether a backup needs a key version."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """No key is disabled, deleted or restored over while a consumer or a backup needs it."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A compromised key's new version is used once every region of the HSM has it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

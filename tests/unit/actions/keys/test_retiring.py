@@ -1,7 +1,5 @@
 """What still needs a key is found, whoever needs it; what doesn't is left out."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

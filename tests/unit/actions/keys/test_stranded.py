@@ -1,7 +1,5 @@
 """A consumer that is still on a lost predecessor keeps its key, and stays in the inventory."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

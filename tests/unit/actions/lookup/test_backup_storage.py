@@ -1,7 +1,5 @@
 """Backups that a loss takes with it, that are archived, or that only the HSM can reach."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Facts that are checked together share their reads, and not the errors of others."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """An HSM that no list shows is called purged, and its name free, only with evidence."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

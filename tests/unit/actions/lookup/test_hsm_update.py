@@ -1,7 +1,5 @@
 """After an update of an HSM, each setting that changed and wasn't meant to is reported."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

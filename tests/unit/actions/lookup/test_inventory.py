@@ -1,7 +1,5 @@
 """An inventory that a later step would stop for is refused when the plan is made."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The journals of a home say which backups count, after the HSM and its tags are gone."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.simulation import standby
 from campaigns.simulation.fate import Fate

@@ -1,7 +1,5 @@
 """The new HSM gets the lost one's name only where that is free, and stays this run's own by proof."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

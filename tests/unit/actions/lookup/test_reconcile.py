@@ -5,8 +5,6 @@ effect is there, and what is there is another's or cannot be told. Only the seco
 taken for done. A row that is missing fails the first test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Sequence

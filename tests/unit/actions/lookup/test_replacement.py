@@ -1,7 +1,5 @@
 """An HSM that has taken a recorded name never counts as the recorded one."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What a SAS says of itself is judged before anything is sent; its signature stays hidden."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.lookup.storage import sas_facts, sas_problems

@@ -1,7 +1,5 @@
 """How az is told the same way to the storage that a run goes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """What can be told of a storage identity before anything is created with it."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.lookup.storage import identity_facts

@@ -1,7 +1,5 @@
 """Whose the target is, is read before every effect; ids and states are read in any case."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from dataclasses import replace

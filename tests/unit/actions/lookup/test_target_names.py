@@ -1,7 +1,5 @@
 """Names and key identifiers: the host changes, name and version stay."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What the loss of a region means for each group, and which HSM is rebuilt for it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A second region is added once, where Azure can do it, and counts once its keys were used."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Only what is proved to be this run's copy is deleted and purged; everything else is left alone."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

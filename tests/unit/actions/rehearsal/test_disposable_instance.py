@@ -1,7 +1,5 @@
 """Only an empty, tagged instance is practised with, and only a practice's own HSM is exempt."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A practice makes an HSM and loses it; one that it has not made is never deleted."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A copy is proved key by key against the living source, which is asked slowly."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from dataclasses import replace

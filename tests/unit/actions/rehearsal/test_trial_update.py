@@ -1,7 +1,5 @@
 """A practice tries updates on its own HSM, and goes on whatever Azure does with them."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from dataclasses import replace

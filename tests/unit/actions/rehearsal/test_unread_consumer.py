@@ -1,7 +1,5 @@
 """A consumer that can't be read keeps a run's own HSM from being deleted, for that reason."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Copies are dropped only after everything that could heal them has been tried."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

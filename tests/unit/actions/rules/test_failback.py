@@ -1,7 +1,5 @@
 """A return to the old region is refused where a key would be lost, and where it has no place."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

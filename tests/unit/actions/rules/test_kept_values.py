@@ -1,7 +1,5 @@
 """A recovery says which values of its inventory are older than the inventory."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

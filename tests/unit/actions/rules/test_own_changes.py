@@ -1,7 +1,5 @@
 """At a gate that asks again, a rule omits what its own run caused, and nothing else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each recovery reminds people to pause their pipelines, and that is no warning."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What people read before a key is disabled or deleted."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every rule holds where it must and blocks where it must, on the smallest facts."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 from unittest.mock import ANY

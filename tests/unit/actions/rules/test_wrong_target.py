@@ -1,7 +1,5 @@
 """The name guard over all combinations: a restore begins only where every condition holds."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every shipped discovery declares its shape, and its readers get that same type."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import fields
 from typing import Any, is_typeddict

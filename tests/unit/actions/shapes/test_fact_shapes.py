@@ -1,7 +1,5 @@
 """A fact declares its shape, which its producer, its rules and its wording share."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from typing import get_args, get_type_hints, is_typeddict

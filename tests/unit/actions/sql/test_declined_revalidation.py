@@ -1,7 +1,5 @@
 """One database that stays lost must not keep the others of its instance inaccessible."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A failover group fails over to a named region, once."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Whether a group has failed over since its inventory is yes, no or unknown."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A recovery shows earlier failovers, says when to fail back, and names the listener that is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

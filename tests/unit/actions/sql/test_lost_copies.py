@@ -1,7 +1,5 @@
 """Azure breaks the link of a secondary's database that lost its key: people seed it again."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

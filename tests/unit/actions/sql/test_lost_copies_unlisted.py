@@ -1,7 +1,5 @@
 """Without the list of inaccessible databases, a group is judged only if it is plainly intact."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

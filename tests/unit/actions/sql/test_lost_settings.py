@@ -1,7 +1,5 @@
 """What databases lose by a late heal is named with the command that gives it back."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What the plan says of instances, failover groups and partners."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A database that is not listed is not recovered, and where there is none nothing was proved."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

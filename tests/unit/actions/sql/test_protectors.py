@@ -1,7 +1,5 @@
 """Only a protector that is a key of the lost HSM is switched, by whatever name the key has."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace

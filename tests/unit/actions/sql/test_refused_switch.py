@@ -1,7 +1,5 @@
 """SQL may take no new protector while databases are inaccessible; a group may go meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import AsyncMock, Mock

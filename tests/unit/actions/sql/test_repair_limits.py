@@ -1,7 +1,5 @@
 """A repair overwrites no DNS record, and a temporary role that remains prevents the protection."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

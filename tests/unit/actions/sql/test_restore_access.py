@@ -1,7 +1,5 @@
 """A triage sends what its gate showed, once, and nothing that came on top."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Retention, tags and automatic rotation are restored as recorded, and nothing is taken away."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

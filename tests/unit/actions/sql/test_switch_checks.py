@@ -1,7 +1,5 @@
 """What would refuse the switch of a protector is known when the plan is made."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import urlsafe_b64encode
 from dataclasses import replace

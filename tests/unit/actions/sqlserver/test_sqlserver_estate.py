@@ -1,7 +1,5 @@
 """The list of SQL Servers, as people keep it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

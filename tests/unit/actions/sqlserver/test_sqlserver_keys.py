@@ -1,7 +1,5 @@
 """The gate checks each key version that is listed for a SQL Server."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

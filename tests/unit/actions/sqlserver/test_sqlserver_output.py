@@ -1,7 +1,5 @@
 """The output of the check script, as people hand it in: the right one, and all others."""
 
-from __future__ import annotations
-
 import textwrap
 from typing import Any
 

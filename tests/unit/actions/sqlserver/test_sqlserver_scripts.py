@@ -3,8 +3,6 @@
 After a change that is meant: `WRITE_REFERENCES=1 pytest` this file, then read the difference.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """After a recovery an old standby is attached only if that destroys nothing, and regions return."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A standby is restored into only while nobody uses it, and goes back where that fails."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A standby says by its tags what it is; one that is in use is never called ready again."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

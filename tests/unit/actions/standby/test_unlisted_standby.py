@@ -1,7 +1,5 @@
 """A plan suggests a recovery without the standby only if there is evidence that it is gone."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from types import SimpleNamespace

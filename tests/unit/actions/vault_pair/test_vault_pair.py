@@ -1,7 +1,5 @@
 """A pair of Key Vaults: what each action finds done, what it leaves to people, and the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Only the activity log proves that a consumer was inaccessible before its vault's deletion."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

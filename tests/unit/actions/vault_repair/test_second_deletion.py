@@ -1,7 +1,5 @@
 """A vault that is deleted again while its repair is open is another outage."""
 
-from __future__ import annotations
-
 from support.vault_readings import VAULT, deleted_vault
 
 from drengine.actions.access.due_repairs import list_change_dates

@@ -1,7 +1,5 @@
 """No consumer gets access unnamed, and a grant without proof says why that matters."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Certificates that were damaged: a named error, or the certificate as it then is."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

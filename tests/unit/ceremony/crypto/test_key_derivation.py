@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from support import domain_writer
 
 from drengine.ceremony.crypto.jwe import derive_content_key

@@ -1,7 +1,5 @@
 """Two security domains that real HSMs gave out, opened with the keys published with them."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Codes, canonical messages, requests and transcripts: pure values."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import traceback

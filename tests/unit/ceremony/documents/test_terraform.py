@@ -1,7 +1,5 @@
 """A security domain is read out of Terraform's files, and nothing else of them is kept."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Only a new security domain makes a replacement the recorded HSM."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The register: enrolment, proofs, challenges, and the answer of `ready`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The register's commands: another signing key, checks that count, folders that are none."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Who may replace an entry of the register, and what a wrong or lying clock is worth."""
 
-from __future__ import annotations
-
 import os
 import unicodedata
 from dataclasses import replace

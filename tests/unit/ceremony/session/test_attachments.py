@@ -1,7 +1,5 @@
 """Attestations and transcripts on a run: who counts, for which key, in which class."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

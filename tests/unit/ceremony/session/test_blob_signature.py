@@ -1,7 +1,5 @@
 """What is said of a blob is signed: who comes later accuses, excuses and adds nobody."""
 
-from __future__ import annotations
-
 import pytest
 from campaigns.ceremony_damage.hall import FALSE, HOUR, Hall, Key
 

@@ -1,7 +1,5 @@
 """`combine` with its real child process, and what it refuses."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """What a custodian's machine refuses before a share is open, and what tells machines apart."""
 
-from __future__ import annotations
-
 import platform
 
 import pytest

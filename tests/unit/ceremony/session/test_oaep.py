@@ -1,7 +1,5 @@
 """OAEP in software, against the cryptographic library's own."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

@@ -1,7 +1,5 @@
 """What `open` refuses before there is a code: a request that custodians could not use."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Custodians on Windows and macOS, as far as that can be shown on Linux."""
 
-from __future__ import annotations
-
 import sys
 from types import SimpleNamespace
 

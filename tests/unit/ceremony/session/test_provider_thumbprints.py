@@ -1,7 +1,5 @@
 """A security domain may list the thumbprints that Terraform's azurerm provider sends."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

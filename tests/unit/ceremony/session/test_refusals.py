@@ -1,7 +1,5 @@
 """What a ceremony refuses, by name, and that nothing was written when it did."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """`drengine request` names both ways to a blob: keys apart first, then keys in one place."""
 
-from __future__ import annotations
-
 import ssl
 from types import SimpleNamespace
 

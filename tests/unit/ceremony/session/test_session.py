@@ -1,7 +1,5 @@
 """A session that nothing but its own end can end, and contributions that stand in nobody's way."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Whose the session's folder is, whom a command believes, and what it says of blob and swap."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """What a session keeps to: time that passed, what stands on the disk, and every refusal noted."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """How a session is reached: before anybody hears of it, from anywhere, and what its silence means."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`verify --register` of a ceremony in which someone was not enrolled, and knew so."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

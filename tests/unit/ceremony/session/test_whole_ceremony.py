@@ -1,7 +1,5 @@
 """A whole ceremony, each role a process of its own."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

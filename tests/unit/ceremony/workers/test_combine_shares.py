@@ -1,7 +1,5 @@
 """Combining in-process: lying shares, expiry, wrong certificates, and mutations of every byte."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

@@ -1,7 +1,5 @@
 """The child from outside: its limits as the kernel sees them, and what it says on a crash."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

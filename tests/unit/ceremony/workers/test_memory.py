@@ -1,7 +1,5 @@
 """What combining leaves behind: in the memory of its parents, and on the disk after a crash."""
 
-from __future__ import annotations
-
 import json
 import resource
 import secrets

@@ -1,7 +1,5 @@
 """What the roles' processes really do: files they open, memory they leave, words they leak."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

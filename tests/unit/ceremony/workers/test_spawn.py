@@ -1,7 +1,5 @@
 """A child runs the code of the process that started it, and is told nothing before it is shut off."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Custodians with tokens: SoftHSM (raw RSA in the token) and NSS softoken (OAEP in the token)."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """Keys that sign decisions and evidence."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.cli.decisions.signer import open_key

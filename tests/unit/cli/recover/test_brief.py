@@ -1,7 +1,5 @@
 """Before its question, `recover` sums the plan up, and hides no loss and no failed check."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """For a working HSM, the first screen shows each cause, and promises only what the run does."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

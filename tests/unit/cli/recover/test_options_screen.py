@@ -1,7 +1,5 @@
 """The options fit on one screen, which hides nothing that the operator must know."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock

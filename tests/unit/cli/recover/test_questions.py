@@ -1,7 +1,5 @@
 """Enter never ends a question, and no question is asked twice."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """What `recover` prints before it asks for inputs, and its JSON."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Without a kit, `recover` continues what is open, and never drops a team's signatures."""
 
-from __future__ import annotations
-
 import io
 from contextlib import nullcontext
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Signals become requests to stop only while the engine drives."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -1,7 +1,5 @@
 """The cause of a stop stays on the screen, however many tasks the run has left."""
 
-from __future__ import annotations
-
 import sys
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Certificates as vaults, Windows and openssl write them, made here by openssl itself."""
 
-from __future__ import annotations
-
 import base64
 import subprocess
 

@@ -1,7 +1,5 @@
 """Keys under a passphrase: what the file has, and who can read it."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

@@ -1,7 +1,5 @@
 """Private keys as openssl, Windows and vaults write them, made here by openssl itself."""
 
-from __future__ import annotations
-
 import base64
 import shlex
 import subprocess

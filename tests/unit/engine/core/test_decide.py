@@ -1,7 +1,5 @@
 """`decide` is a function of state: each rule shown on the smallest state that shows it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

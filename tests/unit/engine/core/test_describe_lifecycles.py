@@ -1,7 +1,5 @@
 """The lifecycles as JSON and as text."""
 
-from __future__ import annotations
-
 from drengine.engine.core.describe_lifecycles import lifecycle_lines, lifecycles
 from drengine.engine.state.run import RunStatus, StepStatus
 

@@ -1,7 +1,5 @@
 """The fold remembers which signals are in the chain, and refuses records that hold nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import JournalDamaged

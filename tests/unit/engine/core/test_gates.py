@@ -1,7 +1,5 @@
 """Which gates guard a step, and when their approvals allow its request."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field, replace
 

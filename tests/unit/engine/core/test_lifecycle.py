@@ -1,7 +1,5 @@
 """The lifecycles of a step and of a run allow what the engine records, and nothing unsafe."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import replace
 from itertools import product

@@ -1,7 +1,5 @@
 """The outputs that people give to a step, from the signal to the run's state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

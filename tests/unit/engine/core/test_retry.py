@@ -1,7 +1,5 @@
 """How long the engine waits before it asks again."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.core.retry import poll_delay_ms

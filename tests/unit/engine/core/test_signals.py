@@ -1,7 +1,5 @@
 """Which signals a run accepts: the rules that the engine and the command line share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

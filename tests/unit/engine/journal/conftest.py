@@ -1,7 +1,5 @@
 """Hosts on which stores are opened: one store object is one process, real or simulated."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Whatever two processes do with a store, in any order: every store answers alike."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Archives that are damaged or hostile: refused whole, with nothing taken in."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json
@@ -283,7 +281,7 @@ def test_every_changed_byte_of_an_archive_is_refused_or_makes_no_difference(tar)
         there = MemoryStore()
         try:
             import_export(there, path)
-        except (InputFileError, JournalDamaged, LimitExceeded):
+        except InputFileError, JournalDamaged, LimitExceeded:
             assert untouched(there)
         else:
             assert list(there.lines(RUN)) == list(whole.lines(RUN)), place

@@ -1,7 +1,5 @@
 """A process decodes each line once, and still finds what has changed since."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

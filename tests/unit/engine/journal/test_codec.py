@@ -1,7 +1,5 @@
 """Lines: their exact bytes, and what is refused in them."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

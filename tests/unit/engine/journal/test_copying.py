@@ -1,7 +1,5 @@
 """The copy of a run's journals elsewhere: what is in it, and what it never loses."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Moving runs between hosts, and refusing what does not come from an export."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

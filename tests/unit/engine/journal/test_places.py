@@ -1,7 +1,5 @@
 """Which folders a journal may live in."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

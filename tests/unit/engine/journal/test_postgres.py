@@ -1,7 +1,5 @@
 """What is particular to the PostgreSQL store: its connection, its schema, its sessions."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

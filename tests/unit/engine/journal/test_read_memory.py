@@ -1,7 +1,5 @@
 """Reading a large run's journal holds only a small part of it in memory."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from support.recovery_journals import RECOVERY, RecoveryJournals

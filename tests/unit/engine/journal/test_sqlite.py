@@ -1,7 +1,5 @@
 """What is particular to the SQLite store: its file, its settings, its failures."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

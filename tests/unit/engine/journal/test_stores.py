@@ -1,7 +1,5 @@
 """What every store must do, asked of each of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

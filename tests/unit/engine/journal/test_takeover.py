@@ -1,7 +1,5 @@
 """Ending the process that holds a run: that one, and no other that has its number."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

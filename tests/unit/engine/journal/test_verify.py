@@ -1,7 +1,5 @@
 """Checks over whole families of chains."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A record keeps the first rows of a long list, and a document beside the journal has them all."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.canonical_json import canonical, sha256_hex

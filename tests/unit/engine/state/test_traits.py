@@ -1,7 +1,5 @@
 """What is decided about an error or a finding follows from its traits, not from its wording."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from support.two_step_run import RUN, TwoStepRun

@@ -1,7 +1,5 @@
 """Fixtures: a run that waits at a gate, and people with keys."""
 
-from __future__ import annotations
-
 import pytest
 from support.gated_run import GatedRun, Person
 

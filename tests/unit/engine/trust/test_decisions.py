@@ -1,7 +1,5 @@
 """What the engine does with signed decisions: every condition of a valid approval."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.state.records import RecordType as R

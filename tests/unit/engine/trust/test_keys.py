@@ -1,7 +1,5 @@
 """Keys, envelopes, registers and the trust folder; openssl and ssh-keygen agree."""
 
-from __future__ import annotations
-
 import fcntl
 import importlib.util
 import json

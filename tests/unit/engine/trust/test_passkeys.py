@@ -1,7 +1,5 @@
 """Decisions signed with a passkey: both verifiers accept the same ones, and refuse the others."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import json

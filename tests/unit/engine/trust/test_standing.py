@@ -1,7 +1,5 @@
 """A standing approval answers one gate of one runbook for the same HSMs, until it ends."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

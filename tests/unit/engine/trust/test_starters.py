@@ -1,7 +1,5 @@
 """Planner, submitters and workers can't approve a fleet's run, and it keeps one principal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A loss of access that was accepted as intended stays, and covers nothing else."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Each kind of consumer: its key is found in its own document, and its command is complete."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from dataclasses import replace

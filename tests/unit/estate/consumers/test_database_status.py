@@ -1,7 +1,5 @@
 """Every status has a class, and a recovery waits unless a database was out of service before."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.estate.consumers.database_status import (

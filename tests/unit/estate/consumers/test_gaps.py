@@ -1,7 +1,5 @@
 """The remedy for an unchecked scope follows from its cause, whatever its sentence says."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

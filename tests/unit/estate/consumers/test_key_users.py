@@ -1,7 +1,5 @@
 """The result of a search narrows to one key without losing a user, and names its gaps."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from unittest.mock import AsyncMock

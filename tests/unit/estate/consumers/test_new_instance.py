@@ -1,7 +1,5 @@
 """The command for a new instance has the recorded settings, or names what is missing."""
 
-from __future__ import annotations
-
 import shlex
 from itertools import pairwise
 

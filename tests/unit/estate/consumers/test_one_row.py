@@ -1,7 +1,5 @@
 """A kind of consumer is one row: its lists, permissions and switch follow from it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

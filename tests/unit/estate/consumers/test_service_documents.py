@@ -1,7 +1,5 @@
 """Azure's own shapes of each service go through the readers and the diagnosis, key by key."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from itertools import product
 from types import SimpleNamespace

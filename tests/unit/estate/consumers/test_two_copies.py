@@ -1,7 +1,5 @@
 """A restored database and its source are an outage only while both are read as online."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

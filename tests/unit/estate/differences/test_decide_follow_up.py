@@ -4,8 +4,6 @@ A row tells a story, from which `describe` builds what the runs would know. The 
 story, and not about that record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import permutations, product

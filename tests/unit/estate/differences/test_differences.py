@@ -1,7 +1,5 @@
 """A recorded estate is compared with the present one, and what is unread is never a difference."""
 
-from __future__ import annotations
-
 import pytest
 from support.compared_estate import GROUP, HSM, IDENTITY, NOW, NOW_MS, inventory, key
 

@@ -1,7 +1,5 @@
 """What a failover would need from the lost region: the record, the findings and the choice."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What an HSM has lost stays in its inventories until it is back; ordinary life adds nothing."""
 
-from __future__ import annotations
-
 import json
 import random
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Every member of an inventory is compared by `compare_estate`, or exempt for a stated reason."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, get_args, get_type_hints, is_typeddict
 

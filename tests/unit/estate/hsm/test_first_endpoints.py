@@ -1,7 +1,5 @@
 """A rebuild first creates the private endpoint through which this machine reaches the HSM."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

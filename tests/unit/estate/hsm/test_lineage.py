@@ -1,7 +1,5 @@
 """Which backups count for an HSM that was rebuilt or took over."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.times import utc_seconds

@@ -1,7 +1,5 @@
 """A practice claims only what its own steps have shown."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which failover is offered for a lost primary, and whether it is sent, in every state."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 from functools import cache

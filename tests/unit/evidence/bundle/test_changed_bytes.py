@@ -7,8 +7,6 @@ seeded sample; `DRENGINE_BYTES=all` takes every case. What a bundle keeps outsid
 (`stamps.json`, time stamps) is not among these: see `test_timestamps`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

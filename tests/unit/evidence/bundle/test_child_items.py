@@ -1,7 +1,5 @@
 """Both verifiers compare a child's item with the list that its own step iterates over."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a disclosure shows can be checked against the seal, and anything changed in it is seen."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The recovered HSM's signature over the manifest: good, forged, of another bundle, refused."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

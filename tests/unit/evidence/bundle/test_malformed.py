@@ -1,7 +1,5 @@
 """Files that no engine writes: every one an ordinary problem of both verifiers, no traceback."""
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -1,7 +1,5 @@
 """Documents that a run names and that are lost: nothing is sealed without them by mistake."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Evidence that is seven years old: everybody moved on, and it verifies as on its first day."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Both verifiers refuse a hostile archive in little memory, and leave no file behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import stat

@@ -1,7 +1,5 @@
 """Signed statements beside the seal: good, changed, swapped, foreign, and by keys of strangers."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from base64 import b64decode

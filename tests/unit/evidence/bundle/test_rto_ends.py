@@ -1,7 +1,5 @@
 """verify.py accepts each start and end of an RTO that drengine measures, and no other."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 

@@ -1,7 +1,5 @@
 """The sealed bundle: honest ones pass all three ways, and seal to the same bytes twice."""
 
-from __future__ import annotations
-
 import html
 import json
 import os

@@ -1,7 +1,5 @@
 """Sealing and stamping when something is missing, full or cut: clear words, nothing by halves."""
 
-from __future__ import annotations
-
 import resource
 import shutil
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What is refused while sealing, because nobody could verify it afterwards."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

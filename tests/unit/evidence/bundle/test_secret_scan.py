@@ -1,7 +1,5 @@
 """Packaging learns which sealed journals appear to hold a secret."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -5,8 +5,6 @@ Where a case says "insider", the forger holds the sealing key and makes every fi
 the design of the evidence.
 """
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Time stamps by a real (openssl) authority on the loopback: good, lying, wrong and absent."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Stamps taken along a run: the run never waits, and no authority can end it."""
 
-from __future__ import annotations
-
 import threading
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Runs that were held without signatures of approvers, and trust folders that expect some."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

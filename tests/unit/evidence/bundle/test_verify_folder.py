@@ -4,8 +4,6 @@
 say can give them away; `rechain` one who also hashes a chain anew.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Both verifiers judge the order of requests and approvals alike."""
 
-from __future__ import annotations
-
 import runpy
 from types import SimpleNamespace
 

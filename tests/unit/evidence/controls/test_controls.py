@@ -1,7 +1,5 @@
 """What a run may claim of the people in it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Many looks at one operation: passed over quickly, with the same facts as one by one."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from support import journal_story

@@ -1,7 +1,5 @@
 """What is said of a recovery that came too late: which objective, by how much, and why."""
 
-from __future__ import annotations
-
 import pytest
 from support import journal_story, recovery_stories
 from support.journal_story import Story, make_plan

@@ -1,7 +1,5 @@
 """Others' work has an honest time, and a deadline or objective inside that time is unknown."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 
 import pytest

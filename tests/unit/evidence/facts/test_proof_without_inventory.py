@@ -1,7 +1,5 @@
 """Without an inventory the use of keys is proved, and nothing is claimed of those that may lack."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.state.run import StepStatus

@@ -1,7 +1,5 @@
 """Keys back and service back have one definition, and an objective is met only from a known start."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Each moment of a recovery counts once: for people, for Azure or for drengine."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Report, seal and verify a run through `evidence.operations`, without the command line."""
 
-from __future__ import annotations
-
 import pytest
 from support import recovery_stories
 from support.journal_story import Story, make_plan

@@ -1,7 +1,5 @@
 """The host's clock against the services', and the times of an incident that people name."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

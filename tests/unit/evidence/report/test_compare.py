@@ -1,7 +1,5 @@
 """What runs amount to, taken together: controls, coverage, differences, trends; on the command line."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The verdict follows the search after the switch, and the result names what is still open."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

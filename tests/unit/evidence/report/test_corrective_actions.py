@@ -1,7 +1,5 @@
 """Corrective actions and lessons: in every report, and part of what is verified."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """The record's table shows Microsoft's procedure, with the quorum and the restored backup."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The reports in other programs' forms: OSCAL, JUnit, Markdown, PDF. Read by those programs."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

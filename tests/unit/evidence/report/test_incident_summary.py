@@ -1,7 +1,5 @@
 """The report of an incident and `verify` tell the same incident, from its evidence alone."""
 
-from __future__ import annotations
-
 import html
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The key register says what an inventory knows of each key."""
 
-from __future__ import annotations
-
 import csv
 from base64 import urlsafe_b64encode
 

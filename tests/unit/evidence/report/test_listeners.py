@@ -1,7 +1,5 @@
 """A lost listener is in the first line of every result, until its failover group is back."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """What the inventory has and the recovery did not bring back is counted and named."""
 
-from __future__ import annotations
-
 from support import journal_story, recovery_stories
 from support.journal_story import Story, make_plan
 

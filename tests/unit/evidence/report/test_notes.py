@@ -1,7 +1,5 @@
 """People's notes in facts, pages and the sealed bundle."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

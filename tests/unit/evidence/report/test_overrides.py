@@ -1,7 +1,5 @@
 """A report lists each override with its person and reason."""
 
-from __future__ import annotations
-
 from support import journal_story
 from support.journal_story import Story, make_plan
 from support.sent_records import unknown

@@ -1,7 +1,5 @@
 """How ready an HSM is, from the checks of a home: since when, what was, and what is missing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Which recorded resources are behind a gap."""
 
-from __future__ import annotations
-
 from drengine.estate.complete_inventory import unsearched_users
 from drengine.evidence.report.readiness import hidden_by
 

@@ -1,7 +1,5 @@
 """The record says that people have restored the keys only if no run may have."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A run that recovers nothing says what it was about and what it read back, not what it lacks."""
 
-from __future__ import annotations
-
 import pytest
 from support import journal_story
 from support.journal_story import Story, make_plan

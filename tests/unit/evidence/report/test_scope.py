@@ -1,7 +1,5 @@
 """What an auditor asks of the record of a recovery stands in the report, or that it does not."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 

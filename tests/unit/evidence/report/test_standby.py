@@ -1,7 +1,5 @@
 """Reports of standbys and consumers say what happened, and claim no recovery where none was."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What a report says first: one paragraph, three limits, and who did what."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

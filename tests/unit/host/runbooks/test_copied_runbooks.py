@@ -1,7 +1,5 @@
 """A copy of a shipped runbook behaves like its original, whatever it and its children are called."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import cache

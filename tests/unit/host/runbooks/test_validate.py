@@ -1,7 +1,5 @@
 """Runbooks are validated without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.host.home import Home

@@ -1,7 +1,5 @@
 """An unsigned edit of drengine.yaml can't name a secret, or change where one is sent."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What Resource Manager refuses before a service sees it: API versions and SKUs."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.lab.arm import addresses, hsm, request_checks

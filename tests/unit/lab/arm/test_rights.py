@@ -1,7 +1,5 @@
 """The name of the action that a request to Resource Manager stands for."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.lab.arm import rights

@@ -1,7 +1,5 @@
 """A store with one account and one container, without any server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

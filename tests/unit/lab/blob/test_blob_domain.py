@@ -1,7 +1,5 @@
 """What the managed HSM asks of storage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

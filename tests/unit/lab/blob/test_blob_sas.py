@@ -1,7 +1,5 @@
 """Tokens made by the official client are read, whatever their version, and bad ones refused."""
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import Any
 from urllib.parse import urlencode

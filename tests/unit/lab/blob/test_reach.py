@@ -1,7 +1,5 @@
 """An account is lost with its region, has a read-only secondary, and may be private."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.lab.blob import domain

@@ -1,7 +1,5 @@
 """Who passes the firewall of a HSM, and that of a vault."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A rotation policy that can be kept is taken; one that would rotate for ever is refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

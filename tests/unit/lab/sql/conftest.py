@@ -4,8 +4,6 @@
 dispatcher; what it does not have is a wire.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The check cycle: refusals against outages, the activity log, one chain for an instance."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A point-in-time restore needs the key that protected the database at that time."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.times import utc_text

@@ -1,7 +1,5 @@
 """What SQL refuses by its documents: old key versions, and secondaries that were cut off."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Failover groups as each region sees them, and what failover refuses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Linking, validating and unlinking keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Setting the protector: order in a group, one change at a time, what is refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

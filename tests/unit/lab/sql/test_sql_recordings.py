@@ -4,8 +4,6 @@ The recordings are no part of the project: they lie beside it, and the tests say
 they do not.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

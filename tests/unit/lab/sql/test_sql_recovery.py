@@ -1,7 +1,5 @@
 """The story that the lab exists for: the HSM dies, the databases go, the keys come back."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A managed instance in the lab can be stopped and started, and refuses what Azure refuses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What the alarm's job remembers from one run to the next, in its real files."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Which messages a series of scans sends."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The text file of `scan --metrics`, and the alert rules on it."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

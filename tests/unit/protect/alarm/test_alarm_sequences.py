@@ -4,8 +4,6 @@ Sequences that lead to one situation are explored once. An event that changes Az
 options is followed by a run. A failed delivery and a kill hit the next run.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from functools import cache

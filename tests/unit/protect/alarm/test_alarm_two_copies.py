@@ -1,7 +1,5 @@
 """Both watchers alarm for two copies of a database, and a failed read ends no alarm."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

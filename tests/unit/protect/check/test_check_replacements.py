@@ -1,7 +1,5 @@
 """The daily check keeps reporting a replacement after the recorded HSM was recovered."""
 
-from __future__ import annotations
-
 import pytest
 from support.fake_reads import ours
 

@@ -1,7 +1,5 @@
 """The daily check withholds the deletion of an HSM that is needed again."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """`init` finds the production HSM while the lists of HSMs fail."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

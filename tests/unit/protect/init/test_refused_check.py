@@ -1,7 +1,5 @@
 """`init` prints role commands only if a missing role is why the HSM refuses the operator."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Which rows of the table are findings, and which signatures approve a recovery plan."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import pytest

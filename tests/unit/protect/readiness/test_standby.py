@@ -1,7 +1,5 @@
 """`drengine ready --standby` and the daily check read whether a standby has the keys in use."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What a scan concludes from its readings, and how it shows that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The verdict, the rules and the coverage of a scan, and its findings about failover groups."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

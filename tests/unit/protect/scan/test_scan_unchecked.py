@@ -1,7 +1,5 @@
 """Failed reads with one passing cause are one item, with advice for that cause."""
 
-from __future__ import annotations
-
 import pytest
 from support.tenant_readings import tenant_of
 from support.vault_readings import healthy_vault

@@ -1,7 +1,5 @@
 """An incident's runs in a state directory with a kit, and the text of its report."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The commands of docs/audit.md, typed as printed, lead to a package that both verifiers accept."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

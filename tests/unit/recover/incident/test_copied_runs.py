@@ -1,7 +1,5 @@
 """Another machine's open run is found among its journal copies, and imported only if confirmed."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import click

@@ -1,7 +1,5 @@
 """Every display gives an incident the same health, headline, counts, losses and open tasks."""
 
-from __future__ import annotations
-
 import html
 import re
 from dataclasses import asdict, replace

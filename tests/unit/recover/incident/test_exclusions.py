@@ -1,7 +1,5 @@
 """Whoever a repair has left out doesn't get access back without a word."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.recover.incident.changed_inputs import describe_ended_exclusion, keep_exclusions

@@ -1,7 +1,5 @@
 """Every machine that can read the kit sees the same incidents, and imports nothing."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

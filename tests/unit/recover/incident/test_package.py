@@ -1,7 +1,5 @@
 """One signed file has all that an auditor needs, and both verifiers notice any change of it."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """The record says what is missing, and each command that it prints adds that."""
 
-from __future__ import annotations
-
 import html
 import re
 import shlex

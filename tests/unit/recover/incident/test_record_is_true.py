@@ -1,7 +1,5 @@
 """The record keeps apart defaults, accepted risks and deviations, and quotes no command."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The report and the record say who decided, and why they rejected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The record attributes a risk to an approver only if their request showed it."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

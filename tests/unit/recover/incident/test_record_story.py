@@ -1,7 +1,5 @@
 """The record says what happened, to which resources, and which risks the approvers saw."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from types import SimpleNamespace
 
@@ -133,7 +131,7 @@ def test_a_plan_says_from_where_to_where(fail_back, count):
     moves = [*describe_planned_moves(plan_failover(fail_back=fail_back))]
     directions = ["mi-we in westeurope to mi-ne in northeurope.", "to mi-we in westeurope."]
     assert len(moves) == count
-    assert all(map(str.endswith, moves, directions))
+    assert all(map(str.endswith, moves, directions[:count], strict=True))
 
 
 @pytest.mark.parametrize(

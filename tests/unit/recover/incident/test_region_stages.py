@@ -1,7 +1,5 @@
 """The offer to fail back names all that will move, and continues only a run that leads home."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock

@@ -1,7 +1,5 @@
 """What `recover` says about the consumers that a switch between two HSMs can't move."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """An incident has one report, in a folder with the evidence of each run, which `verify` checks."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

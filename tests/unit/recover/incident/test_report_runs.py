@@ -1,7 +1,5 @@
 """Which incident `report` chooses, and which runs belong to it."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

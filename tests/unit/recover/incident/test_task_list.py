@@ -1,7 +1,5 @@
 """An incident has one list of tasks on every machine, and any operator can close them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

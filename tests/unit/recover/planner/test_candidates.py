@@ -1,7 +1,5 @@
 """Which HSMs `recover` offers to continue on, how long that takes, and which it proposes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What `recover` offers in each state of Azure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """An invalid input is refused before the first question."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import InputError

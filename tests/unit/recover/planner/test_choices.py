@@ -1,7 +1,5 @@
 """Which HSM is lost, which ways lead back, and which backup and documents are taken."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

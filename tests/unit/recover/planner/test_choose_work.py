@@ -1,7 +1,5 @@
 """What `recover` works on, for every mix of options, open runs and outages."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from itertools import permutations, product
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Which container the next recovery reads, and which backups it knows without a listing."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """An HSM that was already recovered is not recovered again by accident."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

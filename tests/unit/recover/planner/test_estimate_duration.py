@@ -1,7 +1,5 @@
 """The estimate of a way counts the steps that its plan will have."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

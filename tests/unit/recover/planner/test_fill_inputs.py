@@ -1,7 +1,5 @@
 """The inputs of a recovery are found; a person's words win, and only what is left is asked for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

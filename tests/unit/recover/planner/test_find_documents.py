@@ -1,7 +1,5 @@
 """Inventories and security domains are found by their content."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`find_options` and `plan_request` return values, without a command line."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

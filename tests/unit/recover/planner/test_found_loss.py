@@ -1,7 +1,5 @@
 """A plan of `recover` records who deleted the HSM, and when the loss was noticed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

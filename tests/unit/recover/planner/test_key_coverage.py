@@ -1,7 +1,5 @@
 """The way back is chosen by the keys in use that it restores, and promises no more than that."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """An HSM with two regions still responds if one is lost, and `recover` finds out which."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from functools import partial
 from types import SimpleNamespace

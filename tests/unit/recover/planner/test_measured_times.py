@@ -1,7 +1,5 @@
 """Forecasts use the times of the owner's runs, and a slow run never improves them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`recover` names what earlier runs have left open, although Azure doesn't show it."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from types import SimpleNamespace
 from unittest.mock import MagicMock

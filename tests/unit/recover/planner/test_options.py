@@ -1,7 +1,5 @@
 """Which options `recover` offers, whom each leaves without a key, and which one it plans."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

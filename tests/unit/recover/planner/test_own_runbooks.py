@@ -1,7 +1,5 @@
 """`recover`, `check` and `drill` use the company's runbook, and never drop it without a word."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from dataclasses import replace
 from unittest.mock import Mock

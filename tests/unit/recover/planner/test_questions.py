@@ -1,7 +1,5 @@
 """The suggested command keeps what the user typed."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.recover.planner.questions import retry_command

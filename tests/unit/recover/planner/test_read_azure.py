@@ -1,7 +1,5 @@
 """What is read of Azure for a recovery; what can't be read is never taken for absent."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

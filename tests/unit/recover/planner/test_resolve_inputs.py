@@ -1,7 +1,5 @@
 """An option that can't be planned doesn't hide the others from a person."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import Mock
 

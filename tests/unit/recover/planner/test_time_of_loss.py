@@ -1,7 +1,5 @@
 """No loss is dated before the last proof of health, unless a person states that time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """An HSM that an unknown run built, or that consumers have moved to, is shown and not trusted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """`recover` doesn't take a Key Vault vault for a purged HSM."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, Mock
 

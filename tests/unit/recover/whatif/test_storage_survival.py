@@ -1,7 +1,5 @@
 """The checks of the backups and of the kit, the what-if and `recover` judge an account alike."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

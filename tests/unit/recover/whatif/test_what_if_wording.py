@@ -1,7 +1,5 @@
 """The what-if says what it searched, which roles are missing, and whom a way needs."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

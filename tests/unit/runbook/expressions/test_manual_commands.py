@@ -1,7 +1,5 @@
 """A value in the command of a manual task reaches the program unchanged, and is never run."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

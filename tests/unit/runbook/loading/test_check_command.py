@@ -1,7 +1,5 @@
 """What a step with a command may say, and what is told of it before it runs."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`validate` refuses a member that doesn't exist, and a plan warns of it."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace

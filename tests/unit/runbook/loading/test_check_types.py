@@ -1,7 +1,5 @@
 """`validate` refuses wrong types and values in scripts, and a stored runbook still loads."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -1,7 +1,5 @@
 """A company adds steps to a shipped runbook, and can't weaken it."""
 
-from __future__ import annotations
-
 import shutil
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What actions, facts and rules read by name, in a runbook with other names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

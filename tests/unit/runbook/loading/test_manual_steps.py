@@ -1,7 +1,5 @@
 """Work for people is a step of its own, and what is wrong with it is told with its place."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.actions.registry import CATALOGUE

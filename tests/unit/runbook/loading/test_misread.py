@@ -1,7 +1,5 @@
 """What a step would misread, or find empty, is refused before a run begins and never at resume."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Named values and rule names are written out by the loader, and mean nothing after it."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from itertools import product

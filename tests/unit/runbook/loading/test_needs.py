@@ -1,7 +1,5 @@
 """What a step needs and its runbook lacks is found before a run begins."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

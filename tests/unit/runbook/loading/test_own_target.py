@@ -1,7 +1,5 @@
 """An action that needs an HSM which the run has created must wait for a step that creates one."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A company's check of its service counts, and never delays the protection of the HSM."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

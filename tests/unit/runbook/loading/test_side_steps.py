@@ -1,7 +1,5 @@
 """Steps that a file lists at its end are placed above the step that needs them."""
 
-from __future__ import annotations
-
 from drengine.host.runbooks.library import Document, Library, catalogue, find_shipped
 from drengine.runbook.loading.loader import check, load_runbook
 

@@ -1,7 +1,5 @@
 """A plan freezes the order of steps, their points of no return, and whether the run recovers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

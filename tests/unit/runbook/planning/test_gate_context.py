@@ -1,7 +1,5 @@
 """A gate's request says what its approval allows, unless a released version made the plan."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A drill that changes production says so in its plan and at its first gate."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A run that waits at a gate for two signed approvals, in a home of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

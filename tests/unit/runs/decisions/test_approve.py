@@ -1,7 +1,5 @@
 """Approvals, rejections and withdrawals, without the command line."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Pausing and cancelling a run, without the command line."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

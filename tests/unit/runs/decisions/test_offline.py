@@ -1,7 +1,5 @@
 """A decision that is signed on another machine, without the command line."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.common.errors import InputFileError

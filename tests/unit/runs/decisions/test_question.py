@@ -1,7 +1,5 @@
 """Facts at a gate take few lines, and stay JSON."""
 
-from __future__ import annotations
-
 import json
 
 from drengine.runs.decisions.question import format_json, request_lines

@@ -1,7 +1,5 @@
 """A standing approval covers no more than the restore into the standby."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A run that someone continues without an operator's key is marked, and signed after a review."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Scheduled runs give way to recoveries, whatever their runbooks are called."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A run's requests reach people through the kit or a file, and only their signed answers return."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from threading import Event

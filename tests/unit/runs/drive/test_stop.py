@@ -1,7 +1,5 @@
 """A request to stop reaches the engine from any thread."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -9,13 +7,18 @@ import pytest
 from drengine.runs.drive.drive import Stop
 
 
+async def request_from_a_thread(stop):
+    await asyncio.to_thread(stop.request)
+    await asyncio.sleep(0)  # if the thread is quick, `to_thread` returns before the loop has a turn
+
+
 async def test_the_first_request_asks_to_stop_and_the_second_cancels():
     stop, stopping, work = Stop(), asyncio.Event(), asyncio.Future()
     with stop.while_driving(stopping, work):
         assert not stopping.is_set()
-        await asyncio.to_thread(stop.request)
+        await request_from_a_thread(stop)
         assert (stopping.is_set(), work.cancelled()) == (True, False)
-        await asyncio.to_thread(stop.request)
+        await request_from_a_thread(stop)
         assert work.cancelled()
 
 

@@ -1,7 +1,5 @@
 """An incident has one list of tasks, which includes those of its cancelled attempts."""
 
-from __future__ import annotations
-
 import pytest
 from support import recovery_stories
 from support.recovery_journals import INCIDENT, RECOVERY, RecoveryJournals

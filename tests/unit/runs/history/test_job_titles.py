@@ -1,7 +1,5 @@
 """A job's title is the first sentence of its task, so each task of the code must begin with one."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

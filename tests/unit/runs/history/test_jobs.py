@@ -1,7 +1,5 @@
 """Which job a result names as the next step."""
 
-from __future__ import annotations
-
 import pytest
 
 from drengine.engine.state.tasks import MISSING_ITEM, JobKind, ManualTask

@@ -1,7 +1,5 @@
 """A recovery has two results, recovered and protected; the second comes from its follow-up."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`status` gives one remedy for an estate that isn't protected."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a state directory remembers about a run beside its journal."""
 
-from __future__ import annotations
-
 from support.gated_run import GatedRun, Person
 
 from drengine.runs.history.run_marks import is_not_followed, note_daily_check

@@ -1,7 +1,5 @@
 """Each kind of manual task has an ending, or the mark that only a person closes it."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 from itertools import chain

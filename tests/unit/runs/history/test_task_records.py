@@ -1,7 +1,5 @@
 """A manual task is a record: its words decide neither its id nor whether it is closed."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from dataclasses import replace

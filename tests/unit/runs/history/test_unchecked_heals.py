@@ -1,7 +1,5 @@
 """A run that ends during a revalidation leaves a task about the restore history."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """What the daily check learns from the kit: the HSM that serves, open runs, and the last check."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import itertools

@@ -1,7 +1,5 @@
 """Lost key versions are one finding, which an acceptance or a retirement ends only for them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A plan knows what earlier runs have done about the same loss, and builds no second HSM unasked."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

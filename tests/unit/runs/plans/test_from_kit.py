@@ -1,7 +1,5 @@
 """A kit fills the inputs that nobody gave, and only for its own estate."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

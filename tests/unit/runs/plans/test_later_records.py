@@ -1,7 +1,5 @@
 """A recovery names every known key version that it lacks, and dates the outage by itself."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from types import SimpleNamespace
 from unittest.mock import MagicMock

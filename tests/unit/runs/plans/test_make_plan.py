@@ -1,7 +1,5 @@
 """`make_plan` returns values, without a command line."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from unittest.mock import Mock

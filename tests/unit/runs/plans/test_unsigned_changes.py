@@ -1,7 +1,5 @@
 """What no owner has signed reaches a plan only with a mark, which approvers see and sign."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from types import SimpleNamespace

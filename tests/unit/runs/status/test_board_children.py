@@ -1,7 +1,5 @@
 """Of hundreds of child runs a person sees those that need one; the others are counted."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

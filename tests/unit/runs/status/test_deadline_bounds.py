@@ -1,7 +1,5 @@
 """The auto-heal deadline never counts from later than the outage is known to have begun."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Whoever looks at a run sees what it waits for, since when and until when."""
 
-from __future__ import annotations
-
 import pytest
 from support.two_step_run import RUN, TwoStepRun
 

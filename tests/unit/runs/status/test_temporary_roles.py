@@ -1,7 +1,5 @@
 """An open repair's temporary roles are named until the run has removed them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

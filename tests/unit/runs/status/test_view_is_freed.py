@@ -1,7 +1,5 @@
 """A command reads a large run many times, and must not keep each of its views."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 
