@@ -316,6 +316,7 @@ def env(home: Path) -> dict[str, str]:
         variables[name] = str(lab.ca)
     return {
         **variables,
+        "NODE_USE_ENV_PROXY": "1",  # without it, Node's `fetch` signs in at the real Azure
         "AZURE_CONFIG_DIR": str(lab.azure_config),
         "AZURE_CORE_COLLECT_TELEMETRY": "false",
         "AZURE_EXTENSION_USE_DYNAMIC_INSTALL": "no",

@@ -132,7 +132,7 @@ def test_the_environment_is_made_of_exactly_these_names(
         *(name.lower() for name in proxies),
         *("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"),
         *("AZURE_CONFIG_DIR", "AZURE_CORE_COLLECT_TELEMETRY"),
-        "AZURE_EXTENSION_USE_DYNAMIC_INSTALL",
+        *("AZURE_EXTENSION_USE_DYNAMIC_INSTALL", "NODE_USE_ENV_PROXY"),
         *("AZURE_TENANT_ID", "AZURE_SUBSCRIPTION_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"),
         "DRENGINE_LAB",
     }

@@ -1,14 +1,19 @@
 // The JavaScript SDKs on a lab: identity, keyvault-keys and storage-blob, unmodified.
 // It reads what to use from the environment that `drengine lab exec` makes and prints one
 // JSON object with what it found.
+import { globalAgent } from "node:https";
 import { ClientSecretCredential } from "@azure/identity";
 import { CryptographyClient, KeyClient } from "@azure/keyvault-keys";
 import { BlobServiceClient, ContainerClient } from "@azure/storage-blob";
 
+// Node drops a socket that has data before its request. In the SDKs' own tunnel, a server on
+// loopback has answered the TLS greeting by then. Node's agent waits for the handshake.
+const options = { agent: globalAgent };
+
 const { AZURE_TENANT_ID, AZURE_CLIENT_ID, AZURE_CLIENT_SECRET } = process.env;
 const [hsm, account, container, sas] = process.argv.slice(2);
-const credential = new ClientSecretCredential(AZURE_TENANT_ID, AZURE_CLIENT_ID, AZURE_CLIENT_SECRET);
-const keys = new KeyClient(`https://${hsm}.managedhsm.azure.net`, credential);
+const credential = new ClientSecretCredential(AZURE_TENANT_ID, AZURE_CLIENT_ID, AZURE_CLIENT_SECRET, options);
+const keys = new KeyClient(`https://${hsm}.managedhsm.azure.net`, credential, options);
 const found = { keys: [], blobs: [] };
 
 for await (const key of keys.listPropertiesOfKeys()) found.keys.push(key.name);
@@ -18,7 +23,7 @@ await keys.updateKeyRotationPolicy("from-javascript", {
 });
 const rotated = await keys.rotateKey("from-javascript");
 found.rotated = rotated.properties.version !== made.properties.version;
-const user = new CryptographyClient(rotated.id, credential);
+const user = new CryptographyClient(rotated.id, credential, options);
 const sealed = await user.wrapKey("RSA-OAEP-256", Buffer.from("0123456789abcdef"));
 const opened = await user.unwrapKey("RSA-OAEP-256", sealed.result);
 found.unwrapped = Buffer.from(opened.result).toString();
@@ -27,9 +32,9 @@ found.backup = backup.length > 1000;
 const poller = await keys.beginDeleteKey("from-javascript", { intervalInMs: 50 });
 found.deleted = (await poller.pollUntilDone()).name;
 
-const bySas = new ContainerClient(`https://${account}.blob.core.windows.net/${container}?${sas}`);
+const bySas = new ContainerClient(`https://${account}.blob.core.windows.net/${container}?${sas}`, undefined, options);
 for await (const blob of bySas.listBlobsFlat()) found.blobs.push(blob.name);
-const service = new BlobServiceClient(`https://${account}.blob.core.windows.net`, credential);
+const service = new BlobServiceClient(`https://${account}.blob.core.windows.net`, credential, options);
 const target = service.getContainerClient("from-javascript");
 await target.create();
 const log = target.getAppendBlobClient("log");

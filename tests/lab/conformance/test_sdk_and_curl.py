@@ -26,7 +26,6 @@ def test_the_javascript_sdks(lab: Any, javascript: Path, record: Any) -> None:
     node = shutil.which("node")
     assert node is not None
     # Node adds NODE_EXTRA_CA_CERTS to its own authorities; with OpenSSL's only ours counts.
-    # Node 20 does not read the proxy from the environment; the SDKs do.
     script = javascript / "session.mjs"
     script.write_text(SESSION.read_text())
     status, before = lab.status, lab.last_seq()
