@@ -886,9 +886,11 @@ def _report_no_known_outage(present: Present) -> Offer:
         if chain.consumer.type in (MANAGED_INSTANCE, SQL_SERVER)
         if set(list_unread_links(chain)) - {Link.NETWORK}
     ]
+    already_named = {chain.consumer.id for chain in azure.unchecked_chains}
     with_unread_key = [
         chain.consumer.name
         for chain in azure.diagnosis.chains
+        if chain.consumer.id not in already_named
         if chain.verdict.is_counted and Link.KEY in list_unread_links(chain)
     ]
     if unproved := list(dict.fromkeys([*cached, *with_unread_key])):

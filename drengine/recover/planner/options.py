@@ -222,12 +222,20 @@ class AzureState:
         return list({user.id: user for cause in causes for user in cause.consumers}.values())
 
     @property
+    def unchecked_chains(self) -> list[AccessChain]:
+        """The chains whose unread links `unchecked` lists."""
+        return [
+            chain
+            for chain in self.diagnosis.chains
+            if chain.access.unread or is_without_health(chain.consumer)
+        ]
+
+    @property
     def unchecked(self) -> list[str]:
         """What could not be read, and the unread links of consumers that have no databases."""
         unknown = [
             f"{chain.consumer.name}: {chain.links[link].evidence}"
-            for chain in self.diagnosis.chains
-            if chain.access.unread or is_without_health(chain.consumer)
+            for chain in self.unchecked_chains
             for link in list_unread_links(chain)
         ]
         return [*self.unread, *dict.fromkeys(unknown)]
