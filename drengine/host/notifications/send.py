@@ -39,6 +39,7 @@ _PLAIN_WEBHOOK: Final = (
 _PAGERS: Final = (
     *("PagerDuty", "Splunk", "FireHydrant", "GoAlert", "ILert", "IncidentIO", "OpsiMate"),
     *("Squadcast", "Opsgenie", "Jira", "BetterStack", "PagerTree", "SIGNL4", "Spike", "XMatters"),
+    "TeamPager",
 )
 """The classes of apprise whose every message may open an incident."""
 

@@ -106,6 +106,7 @@ def test_splunk_opens_an_incident_for_each_alarm_and_the_all_clear_closes_all(re
         ("pagertree://int_s3cretkey", "resolve"),
         ("signl4://s3cretkey", "resolved"),
         ("squadcast://s3cretkey", "resolve"),
+        ("teampager://1234567890/tpwh_s3cretkey", "resolved"),
     ],
 )
 def test_other_pagers_with_a_key_open_and_close_the_same_alerts(receiver, url, closes):
