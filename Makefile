@@ -121,14 +121,14 @@ permissions: $(READY)
 
 .PHONY: reseeding
 reseeding: $(READY)
-	@cd tests && ../$(BIN)/python -m campaigns.reseeding
+	@cd tests && "$(CURDIR)/$(BIN)"/python -m campaigns.reseeding
 
 FIRST ?= 0
 simulate: $(READY)
-	@cd tests && ../$(BIN)/python -m campaigns.simulation --seeds $(or $(SEEDS),100000) --first $(FIRST) --jobs $(JOBS)
+	@cd tests && "$(CURDIR)/$(BIN)"/python -m campaigns.simulation --seeds $(or $(SEEDS),100000) --first $(FIRST) --jobs $(JOBS)
 
 gates: $(READY)
-	@cd tests && ../$(BIN)/python -m campaigns.gates --seeds $(or $(SEEDS),10000) --first $(FIRST) --jobs $(JOBS)
+	@cd tests && "$(CURDIR)/$(BIN)"/python -m campaigns.gates --seeds $(or $(SEEDS),10000) --first $(FIRST) --jobs $(JOBS)
 
 pdf: $(DRILL)
 	@sh .ci/install $(BIN)/python .ci/pdf.lock
@@ -142,7 +142,7 @@ dist: $(RELEASE)
 	@sh .ci/dist $(BIN)
 
 offline: dist
-	@cd tests && ../$(BIN)/python -m campaigns.offline ../dist/drengine-offline $(PYTHONS)
+	@cd tests && "$(CURDIR)/$(BIN)"/python -m campaigns.offline ../dist/drengine-offline $(PYTHONS)
 
 share: $(READY)
 	@$(BIN)/python .ci/share.py share
@@ -156,7 +156,7 @@ picture: drill
 	@chromium --headless --no-sandbox --disable-background-networking --hide-scrollbars \
 		--window-size=1100,790 --screenshot=docs/report.png build/drill/report.html
 
-FILL_SCREENS := cd tests && ../$(BIN)/python -m manual.screens ../build/screens
+FILL_SCREENS := cd tests && "$(CURDIR)/$(BIN)"/python -m manual.screens ../build/screens
 # The home's path is short, so that lines break about where they do for a reader.
 .PHONY: screens screens-fill
 screens: $(READY)

@@ -10,4 +10,4 @@ $(BICEP)/bin/bicep:
 		bicep=0.29.47 dotnet=8
 
 bicep: $(READY) $(BICEP)/bin/bicep
-	@cd tests && micromamba run -p "$(CURDIR)/$(BICEP)" ../$(BIN)/python -m campaigns.bicep
+	@cd tests && micromamba run -p "$(CURDIR)/$(BICEP)" "$(CURDIR)/$(BIN)"/python -m campaigns.bicep

@@ -5,9 +5,9 @@ ESTATES ?= 50
 
 estates: $(READY)
 	@[ -x build/azure-cli/bin/az ] || sh .ci/conformance
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --seeds $(ESTATES) --seed $(FIRST) $(ESTATES_ARGS)
-	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates --trips; }
-	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates.primary_trips; }
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.estates --seeds $(ESTATES) --seed $(FIRST) $(ESTATES_ARGS)
+	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.estates --trips; }
+	@[ -n "$(ESTATES_ARGS)" ] || { cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.estates.primary_trips; }
 
 # The incidents that once showed a fault.
 estates-stored:
@@ -18,7 +18,7 @@ estates-stored:
 
 cancels: $(READY)
 	@[ -x build/azure-cli/bin/az ] || sh .ci/conformance
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates.cancels $(CANCELS_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.estates.cancels $(CANCELS_ARGS)
 
 # Generated accidents that destroy nothing permanently.
 .PHONY: accidents accidents-stored
@@ -26,7 +26,7 @@ ACCIDENTS ?= 30
 
 accidents: $(READY)
 	@[ -x build/azure-cli/bin/az ] || sh .ci/conformance
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.estates.accidents --seeds $(ACCIDENTS) --seed $(FIRST) --jobs $(JOBS) $(ACCIDENTS_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.estates.accidents --seeds $(ACCIDENTS) --seed $(FIRST) --jobs $(JOBS) $(ACCIDENTS_ARGS)
 
 # The accidents that once showed a fault.
 accidents-stored:
@@ -37,7 +37,7 @@ accidents-stored:
 WALKS ?= 30
 
 walks: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.walks --seeds $(WALKS) --seed $(FIRST) --jobs $(JOBS) $(WALKS_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.walks --seeds $(WALKS) --seed $(FIRST) --jobs $(JOBS) $(WALKS_ARGS)
 
 # The walks that once showed a fault.
 walks-stored:

@@ -4,12 +4,12 @@
 FLEET_ARGS ?=
 
 fleet: $(READY) packages
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.fleet $(FLEET_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.fleet $(FLEET_ARGS)
 
 # 3 workers recover 1, 4 and 40 HSMs with 50 instances each.
 fleet-sizes: $(READY) packages
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.fleet.sizes $(FLEET_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.fleet.sizes $(FLEET_ARGS)
 
 # A webhook is down for 20 minutes (FLEET_ARGS="--minutes 1" shortens it), then the broker.
 fleet-outages: $(READY) packages
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.fleet.outages $(FLEET_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.fleet.outages $(FLEET_ARGS)

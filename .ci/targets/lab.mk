@@ -6,7 +6,7 @@ drills: $(READY)
 # Five recoveries in rough labs; ROUGH_ARGS="--only repair --kinds port --estate landing-zone".
 .PHONY: rough
 rough: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.rough $(ROUGH_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.rough $(ROUGH_ARGS)
 
 # Every runbook from its situation to verified evidence, and with what can go wrong.
 .PHONY: situations
@@ -27,30 +27,30 @@ landing-zone: $(READY)
 SCALE ?= 1
 .PHONY: large
 large: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate --scale $(SCALE)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.large_estate --scale $(SCALE)
 
 # How soon all protectors are switched in an incident, by the lab's clock and recorded durations.
 .PHONY: quickest
 quickest: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.recovery_time $(QUICKEST_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.recovery_time $(QUICKEST_ARGS)
 
 # The drill's simulated times must not depend on the load of the machine; start it on an idle one.
 .PHONY: drill-load
 drill-load: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.recovery_time.load
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.recovery_time.load
 
 # Search, plan and recovery among 200 subscriptions; TENANT_ARGS="--subscriptions 20" for fewer.
 .PHONY: tenant
 tenant: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.tenant $(TENANT_ARGS)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.scan
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.large_estate.second_outage
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.large_estate.tenant $(TENANT_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.large_estate.scan
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.large_estate.second_outage
 
 .PHONY: what-if
 what-if: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.what_if_size
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.what_if_size
 
 # Each kind of read of init, check and recover fails in turn; READS_ARGS="--only 'check own 403'".
 .PHONY: failed-reads
 failed-reads: $(READY)
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.failed_reads --jobs $(JOBS) $(READS_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.failed_reads --jobs $(JOBS) $(READS_ARGS)

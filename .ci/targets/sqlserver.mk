@@ -15,4 +15,4 @@ $(MSSQL_CLI): | $(READY) $(SQL_TOOLS)/bin/pwsh
 		-d $(SQL_TOOLS) mssql-cli==1.0.0
 
 sql-scripts: $(READY) $(MSSQL_CLI)
-	@cd tests && ../$(BIN)/python -m campaigns.sql_scripts ../$(SQL_TOOLS) ../$(MSSQL_CLI)
+	@cd tests && "$(CURDIR)/$(BIN)"/python -m campaigns.sql_scripts ../$(SQL_TOOLS) ../$(MSSQL_CLI)

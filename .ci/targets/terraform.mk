@@ -10,4 +10,4 @@ $(TOFU)/bin/tofu:
 
 terraform: $(READY) $(TOFU)/bin/tofu
 	@command -v jq >/dev/null || { echo "This needs jq." >&2; exit 1; }
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.terraform --tools ../$(TOFU) $(TERRAFORM_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.terraform --tools ../$(TOFU) $(TERRAFORM_ARGS)

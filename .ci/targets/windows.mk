@@ -3,4 +3,4 @@
 
 windows: $(RELEASE)
 	@sh .ci/wine $(BIN) build/windows
-	@cd tests && PYTHONPATH=.. ../$(BIN)/python -m campaigns.windows --prefix ../build/windows/prefix $(WINDOWS_ARGS)
+	@cd tests && PYTHONPATH=.. "$(CURDIR)/$(BIN)"/python -m campaigns.windows --prefix ../build/windows/prefix $(WINDOWS_ARGS)

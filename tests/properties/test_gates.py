@@ -31,6 +31,7 @@ def test_no_shipped_runbook_sends_a_request_without_its_approvals():
 
 
 def test_no_generated_runbook_sends_a_request_without_its_approvals():
-    problems, events = play_all([seed for seed in range(100) if seed % SHIPPED_EVERY])
+    seeds = [seed for seed in range(100) if seed % SHIPPED_EVERY]
+    problems, events = play_all([*seeds, 133, 195])  # few seeds reach `advised --set`
     assert problems == []
     assert [event for event in EVENTS if not events[event]] == []

@@ -17,6 +17,8 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.support.ui import WebDriverWait
 from support import launcher
 
+from drengine.engine.journal.sqlite import SqliteStore
+
 FLAGS = (
     "--headless=new",
     "--no-sandbox",
@@ -160,3 +162,10 @@ def serve() -> Iterator[Callable[..., Served]]:
 @pytest.fixture
 def served(home: Path, serve: Callable[..., Served]) -> Served:
     return serve({"DRENGINE_HOME": str(home)})
+
+
+@pytest.fixture
+def gated_store(home):
+    """The store for `gated_runs`."""
+    with SqliteStore(home) as store:
+        yield store

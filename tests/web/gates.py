@@ -4,7 +4,6 @@ import time
 
 from support.gated_run import GatedRun
 
-from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.trust.enroll import KeyToEnrol, add_or_remove_address, enrol
 from drengine.engine.trust.trust_folder import read_trust
 from drengine.runbook.types.runbook import RunClass
@@ -12,7 +11,7 @@ from drengine.runbook.types.runbook import RunClass
 OFFICER = "security-officer"
 
 
-def gated_runs(home, trust, address):
+def gated_runs(store, trust, address):
     """Return a function that begins such a run, with the trust folder `trust`."""
     add_or_remove_address(trust, address)
 
@@ -22,7 +21,7 @@ def gated_runs(home, trust, address):
                 trust, KeyToEnrol(name, "passkey", text, () if name in without_role else (OFFICER,))
             )
         register = read_trust(trust).register
-        more = {"run_class": RunClass.DRILL, "store": SqliteStore(home), **more}
+        more = {"run_class": RunClass.DRILL, "store": store, **more}
         more["now"] = time.time_ns() // 1_000_000
         place = GatedRun(register=register, **more)
         place.store.put_document(place.chain.run, "approvers", register.to_json())

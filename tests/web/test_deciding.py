@@ -45,7 +45,8 @@ class Client:
             with self.opener.open(form, timeout=30) as answer:
                 return answer.status, unescape(answer.read().decode())
         except HTTPError as error:
-            return error.code, unescape(error.read().decode())
+            with error:
+                return error.code, unescape(error.read().decode())
 
     def prepare(self, place, decision="approve"):
         """Return the address for the signature, and the signature."""
@@ -62,8 +63,8 @@ class Client:
 
 
 @pytest.fixture
-def new_place(home, tmp_path, served):
-    return gated_runs(home, tmp_path / "trust", served.address)
+def new_place(gated_store, tmp_path, served):
+    return gated_runs(gated_store, tmp_path / "trust", served.address)
 
 
 def test_the_first_gate_of_an_unverified_operator_takes_a_second_passkey_in_any_role(

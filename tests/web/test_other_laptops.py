@@ -145,7 +145,7 @@ def type_at(browser, selector: str, *keys: str) -> None:
 
 @pytest.mark.timeout(900)
 def test_someone_approves_through_the_proxy_on_a_phone_with_the_keyboard_alone(
-    home, serve, new_browser, tmp_path
+    home, gated_store, serve, new_browser, tmp_path
 ):
     site = serve({"DRENGINE_HOME": str(home)}, "--address", f"https://{NAME}")
     with behind_nginx(site, tmp_path) as (port, certificate):
@@ -154,7 +154,7 @@ def test_someone_approves_through_the_proxy_on_a_phone_with_the_keyboard_alone(
         browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
         site.address = f"https://{NAME}"
         passkey = Approver("ada", browser, site).makes_a_passkey()
-        place = gated_runs(home, tmp_path / "trust", site.address)(("ada", passkey))
+        place = gated_runs(gated_store, tmp_path / "trust", site.address)(("ada", passkey))
 
         def press_enter_at(selector: str, next_page_has: str) -> None:
             assert browser.execute_script("return document.documentElement.scrollWidth") <= 390

@@ -36,8 +36,8 @@ def browser(shared_browser):
 
 
 @pytest.fixture
-def new_place(home, tmp_path, served):
-    return gated_runs(home, tmp_path / "trust", served.address)
+def new_place(gated_store, tmp_path, served):
+    return gated_runs(gated_store, tmp_path / "trust", served.address)
 
 
 def test_a_decision_is_confirmed_from_the_journal_also_after_a_restart(

@@ -154,7 +154,7 @@ def _report(story: Story, played: Played, seconds: float, options: argparse.Name
     which = f"--stored --only {story.seed}" if options.stored else f"--seed {story.seed}"
     if options.trips:
         which = f"--trips --only {story.seed}"
-    replay = f"cd tests && ../.venv/bin/python -m campaigns.estates {which} --keep FOLDER"
+    replay = f"cd tests && $OLDPWD/.venv/bin/python -m campaigns.estates {which} --keep FOLDER"
     if options.product != PRODUCT:
         replay += f" --product {options.product.resolve()}"
     if options.tidy:

@@ -44,7 +44,7 @@ def main() -> int:
     if failed:
         which = "--stored --only" if options.stored else "--only"
         seeds = (route.seed for route in failed)
-        print(f"Replay: cd tests && ../.venv/bin/{_PROGRAM} --keep FOLDER {which}", *seeds)
+        print(f"Replay: cd tests && $OLDPWD/.venv/bin/{_PROGRAM} --keep FOLDER {which}", *seeds)
     if failed and not options.stored:
         print("For tests/campaigns/walks/stored.toml:", *map(Route.to_toml, failed), sep="\n")
     return 1 if failed else 0

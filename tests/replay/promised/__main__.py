@@ -2,7 +2,7 @@
 
 Samples name the machine that they come from, so give it a name that says nothing:
 
-    unshare --uts sh -c 'hostname recovery-host; ../.venv/bin/python -m replay.promised COMMIT'
+    unshare --uts sh -c 'hostname recovery-host; ${PWD%/*}/.venv/bin/python -m replay.promised COMMIT'
 """
 
 import socket

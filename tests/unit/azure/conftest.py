@@ -148,7 +148,10 @@ class Authority:
                 critical=False,
             )
         )
-        if host is not None:
+        if host is None:
+            usage = x509.KeyUsage(*[False] * 5, True, True, False, False)  # certificates and CRLs
+            builder = builder.add_extension(usage, critical=True)
+        else:
             names: list[x509.GeneralName] = [x509.DNSName(host)]
             with contextlib.suppress(ValueError):
                 names = [x509.IPAddress(ipaddress.ip_address(host))]

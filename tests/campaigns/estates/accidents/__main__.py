@@ -45,7 +45,7 @@ def main() -> int:
     if failed:
         which = "--stored --only" if options.stored else "--only"
         which = f"--tidy {which}" if options.tidy else which
-        print(f"Replay: cd tests && ../.venv/bin/{_PROGRAM} --keep FOLDER {which}", *failed)
+        print(f"Replay: cd tests && $OLDPWD/.venv/bin/{_PROGRAM} --keep FOLDER {which}", *failed)
     return 1 if failed else 0
 
 

@@ -77,7 +77,7 @@ def _report(way: str, moment: str, played: Cancelled) -> bool:
         print(f"{way} at {moment}{'' if played.was_killed else ' (not reached)'}")
     if played.faults and moment:
         which = f"--ways {way} --at {shlex.quote(moment)} --keep FOLDER"
-        print(f"  replay: cd tests && ../.venv/bin/python -m campaigns.estates.cancels {which}")
+        print(f"  replay: cd tests && $OLDPWD/.venv/bin/python -m {__package__} {which}")
     for line in list_by_harm(played.faults, _LONGEST_FAULT):
         print(line)
     sys.stdout.flush()
