@@ -143,8 +143,14 @@ def continue_outage(session: RecoverySession, recovery: KnownRun, down: set[str]
         if not (result and result.judgement) or result.judgement.is_repaired:
             return
         users = read_facts(store, view.root_run, view.states).users
-        left_down = {user.name.lower() for user in users.without_key} if users else set()
-        if result.verdict == Verdict.NOT_RECOVERED and down <= left_down:
+        left_down = list(users.without_key) if users else []
+        if result.verdict != Verdict.NOT_RECOVERED:
+            key_count = result.judgement.key_count
+            if not (key_count and key_count.is_partial):
+                return
+            # An unconfirmed consumer may have had its key, and lost it since.
+            left_down = [user for user in left_down if not user.is_unknown]
+        if down <= {user.name.lower() for user in left_down}:
             inputs = {**read_inherited_inputs(session, view), **session.request.inputs}
             session.request = replace(session.request, inputs=inputs, continues_run=recovery.run)
 

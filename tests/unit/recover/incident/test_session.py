@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from hashlib import sha256
+from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
 
 import pytest
@@ -536,6 +537,26 @@ def test_a_repair_belongs_to_the_incident_that_left_its_consumers_down(
     repair = replace(recovery, run="r-3", inputs={"continues": session.request.continues_run})
     assert len(group_attempts([recovery, repair])) == (1 if continued else 2)
     assert session.request.inputs.get("incident_at", "") == (continued and "1970-01-01T00:01:00Z")
+
+
+@pytest.mark.parametrize(
+    ("is_unknown", "is_still_partial", "continued"),
+    [(False, True, "r-1"), (True, True, ""), (False, False, "")],
+    ids=["never came back", "was only unconfirmed", "was back meanwhile"],
+)
+def test_a_repair_belongs_to_the_incident_that_was_only_partly_recovered(
+    session, monkeypatch, is_unknown, is_still_partial, continued
+):
+    recovery = replace(RECOVERY, created_ms=session.home.clock().now_ms())
+    facts = Mock(incident=None)
+    facts.users.without_key = [SimpleNamespace(name="Tenant1", is_unknown=is_unknown)]
+    judgement = Mock(is_repaired=False, key_count=Mock(is_partial=is_still_partial))
+    result = Mock(verdict="recovered", judgement=judgement)
+    monkeypatch.setattr(later_cause, "read_run", MagicMock())
+    monkeypatch.setattr(later_cause, "read_facts", lambda *_: facts)
+    monkeypatch.setattr(later_cause, "verdict_of", lambda *_: result)
+    later_cause.continue_outage(session, recovery, {"tenant1"})
+    assert session.request.continues_run == continued
 
 
 @pytest.mark.parametrize(("unprotected", "asked_about"), [(["r-0"], "r-0"), ([], "r-1")])
