@@ -2,6 +2,7 @@
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack
+from itertools import filterfalse
 
 from support.webhook import Hook
 
@@ -118,7 +119,7 @@ class VaultAlarm:
     def _list_visible_losses(self) -> set[str]:
         """Return the vaults in which the job can see an outage."""
         broken = self._azure.read_broken_links()
-        users = self._azure.list_vault_users()
+        users = filterfalse(self._azure.hides_loss_from_reader, self._azure.list_vault_users())
         vaults = {vault_of(user) for user in users if _SEEN_AT_ONCE & broken.get(user.name, set())}
         return vaults | {store for row in self._azure.list_inaccessible() for store in row.stores}
 

@@ -61,6 +61,10 @@ class VaultAzure(AccidentAzure):
         names = {vault.name for vault in self.spec.vaults}
         return [user for user in consumers(self.truth()) if vault_of(user) in names]
 
+    def hides_loss_from_reader(self, user: User) -> bool:
+        """Resource Manager may omit an AES key, which SQL Database takes: it can't show it gone."""
+        return "key-deleted" in self._accident.disasters and user.name in ("shop", "tenant1")
+
     def _grant_access(self, tx: Tx, vault: Vault, users: tuple[User, ...]) -> None:
         """Let people in, and give each consumer only its keys, so that a wider grant shows."""
         policies = vault["properties"]["accessPolicies"]

@@ -131,7 +131,7 @@ class _VaultStage(AccidentStage):
             # Who can't read a key can't confirm it for a disk, and must say so.
             if azure.can_operator_read(vault) or "not confirmed" not in result:
                 if (
-                    re.search(rf"\((?:without|not confirmed:) [^)]*{POSTGRES}", result)
+                    re.search(rf"(?:\(|; )(?:without|not confirmed:) [^)]*{POSTGRES}", result)
                     and self._was_postgres_down
                 ):
                     users = (
