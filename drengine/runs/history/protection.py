@@ -394,10 +394,10 @@ def _later_recovery(store: JournalStore, protection: Protection) -> str:
 
     If the store lacks the recovery itself, its follow-up run is looked up instead.
     """
-    for known_run in list_runs(store, protection.recovery):
-        if known_run.target and known_run.run in (protection.recovery, protection.run):
-            return superseded_by(list_runs(store, known_run.target), known_run)
-    return ""
+    runs = {known.run: known for known in list_runs(store, protection.recovery) if known.target}
+    # A kit's copies are ordered by their machines' clocks, so a follow-up run may come first.
+    known_run = runs.get(protection.recovery) or runs.get(RunId(protection.run))
+    return superseded_by(list_runs(store, known_run.target), known_run) if known_run else ""
 
 
 def _protection_from_follow_up(store: JournalStore, follow_up: RunState) -> Protection:

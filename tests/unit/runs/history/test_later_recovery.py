@@ -1,0 +1,28 @@
+"""Which run supersedes a recovery doesn't depend on where its follow-up run is listed."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from drengine.runs.history import protection
+from drengine.runs.history.protection import Protection, ProtectionStage
+from drengine.runs.history.recoveries import IncidentRunKind, KnownRun
+
+RECOVERY = KnownRun("r-1", IncidentRunKind.RECOVERY, "triage", "hsm", "hsm", 5, is_over=True)
+FOLLOW_UP = KnownRun("r-2", IncidentRunKind.PROTECTION, "protect", "hsm", "hsm", 5, follows="r-1")
+LATER = KnownRun("r-3", IncidentRunKind.RECOVERY, "triage", "hsm", "hsm", 9, is_over=True)
+
+
+@pytest.mark.parametrize(
+    ("listed", "expected"),
+    [
+        ([RECOVERY, FOLLOW_UP], ""),
+        ([FOLLOW_UP, RECOVERY], ""),
+        ([FOLLOW_UP, RECOVERY, LATER], "r-3"),
+        ([FOLLOW_UP, LATER], "r-3"),
+    ],
+)
+def test_only_another_recovery_supersedes_a_recovery(monkeypatch, listed, expected):
+    monkeypatch.setattr(protection, "list_runs", lambda *_: listed)
+    protected = Protection("r-1", ProtectionStage.PROTECTED, "", "r-2")
+    assert protection._later_recovery(Mock(), protected) == expected
