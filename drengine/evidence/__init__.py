@@ -3,6 +3,7 @@
     facts/        journals -> facts: `collect.collect`; `verdict` and `times` judge the run
     controls/     which controls of security standards a run supports
     event/        an event's id, its roster, and its one `result`
+    period/       the rows and figures of a period: `report`
     report/       facts -> pages: `render`
     bundle/       write, seal and verify a folder: `seal.seal`, `verify_bundle`
     operations/   what commands do with existing evidence: verify, review, compare, archive

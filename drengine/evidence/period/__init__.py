@@ -1,0 +1,9 @@
+"""Describe a period for an auditor: its events, backups, findings and corrective actions. Pure.
+
+    period     a year, a quarter, a month or two dates, in UTC
+    events     one row for each event, from its result
+    checks     the daily checks: days with a backup, and findings
+    report     the whole report, which every page, file and screen shows
+
+Nothing here judges an event: `evidence/event/result` does. `protect/period` reads the records.
+"""

@@ -1,0 +1,101 @@
+"""Hold the report of a period. The screen, the page, JSON, CSV and the package only show it."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from drengine.common.ids import RunId
+from drengine.evidence.period.checks import CheckSummary
+from drengine.evidence.period.events import EventRow
+from drengine.evidence.period.period import Period
+from drengine.evidence.report.compare import Covered
+
+
+@dataclass(frozen=True, slots=True)
+class LastRestore:
+    """The last proved restore of a stored backup, up to the end of the period."""
+
+    event: RunId
+    at_ms: int
+    folder: str
+    is_recovery: bool
+    is_lab: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ActionRow:
+    """A corrective action that was open during the period, or that one of its events has led to.
+
+    Attributes:
+        opened_by, closed_by: empty if no person was recorded.
+        closed_ms: None if it is open now. It can be after the period.
+        was_open, was_overdue: at the end of the period, or now if that hasn't ended.
+    """
+
+    id: str
+    title: str
+    owner: str
+    due: str
+    run: str
+    opened_ms: int
+    opened_by: str
+    closed_ms: int | None
+    closed_by: str
+    closing_note: str
+    was_open: bool
+    was_overdue: bool
+
+
+@dataclass(frozen=True, slots=True)
+class UnreadRecord:
+    """A record that is damaged, unsigned or missing, so that the report may lack what it says."""
+
+    name: str
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """What the report was computed from.
+
+    Attributes:
+        kit_words: the words of the kit's version; empty if only a state directory was read.
+        kit_problem: why this machine's copy was read in place of the kit; else empty.
+    """
+
+    kit_words: str
+    kit_problem: str
+    runs: int
+    checks: int
+    unread: Sequence[UnreadRecord]
+
+
+@dataclass(frozen=True, slots=True)
+class PeriodReport:
+    """What was tested and what happened in a period.
+
+    Attributes:
+        estate: the production HSM's name; empty if none is known.
+        events: those that began in the period, the oldest first, in Azure and in labs.
+        continued: earlier events that went on in the period. Their own period counts them.
+        drills: this machine's drills, which are neither in the kit nor in a package's evidence.
+        open_tasks: how many manual tasks of the period's events are open now.
+        controls: of the chosen frameworks, by the period's events.
+    """
+
+    period: Period
+    written_ms: int
+    estate: str
+    events: Sequence[EventRow]
+    continued: Sequence[EventRow]
+    drills: Sequence[EventRow]
+    last_restore: LastRestore | None
+    checks: CheckSummary
+    actions: Sequence[ActionRow]
+    open_tasks: int
+    controls: Sequence[Covered]
+    sources: Sources
+
+    @property
+    def is_so_far(self) -> bool:
+        """Whether the period hadn't ended when the report was written."""
+        return self.written_ms < self.period.end_ms
