@@ -153,7 +153,7 @@ COMMANDS: Final[frozendict[str, Lazy]] = frozendict({
     "report": Lazy(
         "evidence.report:report_command", "Write a run's evidence folder and report.", PROVE
     ),
-    "verify": Lazy("evidence.report:verify_command", "Verify an evidence folder.", PROVE),
+    "verify": Lazy("evidence.verify:verify_command", "Verify an evidence folder.", PROVE),
     "evidence": Lazy(
         "evidence.evidence:evidence", "Seal, stamp, redact and archive evidence.", PROVE
     ),

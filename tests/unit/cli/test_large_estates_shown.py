@@ -3,7 +3,7 @@
 import pytest
 
 from drengine.cli.evidence.inventory import format_counts
-from drengine.cli.evidence.report import print_first_runs
+from drengine.cli.evidence.verify import print_first_runs
 from drengine.cli.runs.write_plan import format_fan_out, format_locks
 
 NAMES = [f"sqlmi-{number:03}" for number in range(300)]
