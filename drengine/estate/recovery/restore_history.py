@@ -67,13 +67,13 @@ class RestoreHistory:
         attempts = [(restore, restore.backup) for restore in self.runs if restore.backup]
         return sorted(attempts, key=lambda attempt: attempt[1].at_ms, reverse=True)
 
-    def _proved(self) -> Iterator[tuple[RunRestore, BackupRestore]]:
+    def _list_proofs(self) -> Iterator[tuple[RunRestore, BackupRestore]]:
         for restore, backup in self._attempts():
             if backup.outcome is RestoreOutcome.PROVED:
                 yield restore, backup
 
-    def _proved_after(self, failure: BackupRestore) -> Iterator[BackupRestore]:
-        return (backup for _, backup in self._proved() if backup.at_ms > failure.at_ms)
+    def _list_proofs_after(self, failure: BackupRestore) -> Iterator[BackupRestore]:
+        return (backup for _, backup in self._list_proofs() if backup.at_ms > failure.at_ms)
 
     def _failures(self) -> list[tuple[RunRestore, BackupRestore]]:
         """Return the last failure of each folder."""
@@ -87,12 +87,12 @@ class RestoreHistory:
     @property
     def last_day(self) -> str:
         """The day on which a stored backup was last restored and proved, or that none is known."""
-        days = (utc_seconds(backup.at_ms)[:10] for _, backup in self._proved())
+        days = (utc_seconds(backup.at_ms)[:10] for _, backup in self._list_proofs())
         return next(days, "none recorded")
 
     def describe_last(self) -> str:
         """Return a sentence about the last stored backup that was restored and proved."""
-        for restore, backup in self._proved():
+        for restore, backup in self._list_proofs():
             return (
                 f"A stored backup was last restored on {self.last_day}: {backup.folder}, by the"
                 f" {restore.kind} {restore.run}."
@@ -101,7 +101,7 @@ class RestoreHistory:
 
     def last_json(self) -> dict[str, Any] | None:
         """Return the last stored backup that was restored and proved; None if none is recorded."""
-        for restore, backup in self._proved():
+        for restore, backup in self._list_proofs():
             return {
                 "folder": backup.folder,
                 "taken_ms": backup.taken_ms,
@@ -118,7 +118,7 @@ class RestoreHistory:
         """
         for restore, failure in self._failures():
             taken_ms = failure.taken_ms or 0
-            if any((later.taken_ms or 0) >= taken_ms for later in self._proved_after(failure)):
+            if any((later.taken_ms or 0) >= taken_ms for later in self._list_proofs_after(failure)):
                 continue
             yield Acceptable(
                 FAILED_RESTORE,
@@ -136,7 +136,7 @@ class RestoreHistory:
         It never blocks: the cause may be gone, and there may be no other backup.
         """
         for restore, failure in self._failures():
-            worked = {later.folder.lower() for later in self._proved_after(failure)}
+            worked = {later.folder.lower() for later in self._list_proofs_after(failure)}
             if failure.folder.lower() == folder.lower() and folder.lower() not in worked:
                 text = _describe_failure(restore, failure)
                 return (warn(FAILED_RESTORE, text, f"It may fail again. {advice}"),)

@@ -162,11 +162,12 @@ def make_plan(
         DrError: the runbook or an input is invalid, or Azure or the HSM's kit can't be read.
     """
     planned = _make_plan(home, request, sign_in, reporter)
-    if request.kit is None and (folder := _find_backup_before_inventory(planned, request)):
-        # The kit chooses its inventory before the backup is known, unless that is named.
-        inputs = {**request.inputs, "backup": folder}
-        return _make_plan(home, replace(request, inputs=inputs), sign_in, reporter)
-    return planned
+    folder = "" if request.kit else _find_backup_before_inventory(planned, request)
+    if not folder:
+        return planned
+    # The kit chooses its inventory before the backup is known, unless that is named.
+    inputs = {**request.inputs, "backup": folder}
+    return _make_plan(home, replace(request, inputs=inputs), sign_in, reporter)
 
 
 def _find_backup_before_inventory(planned: Planned, request: PlanRequest) -> str:
