@@ -1,12 +1,26 @@
 """Describe each event in one row, for the report of a period and for `trends`."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
+from typing import Any, Final
 
 from drengine.common.ids import RunId
-from drengine.estate.recovery.outcome import Reached
+from drengine.common.json_values import text
+from drengine.estate.access.restored_instances import name_of
+from drengine.estate.recovery.outcome import Reached, Verdict
+from drengine.estate.recovery.purpose import needs_protection
 from drengine.estate.recovery.rows import Health
+from drengine.evidence.event.identity import Event, EventRole
+from drengine.evidence.event.result import Judgement, judge_incident, judge_run
+from drengine.evidence.event.stated_start import judge_stated_start
+from drengine.evidence.facts.times import incident_times
+from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
+from drengine.evidence.report.deviations import happenings_of
+from drengine.runbook.types.runbook import RunClass
+
+CANCELLED_EARLY: Final = "cancelled before any request"
+_SUBJECT_INPUTS: Final = ("source_hsm", "hsm", "vault", "source_instance", "primary", "key_hsm")
 
 
 class EventCategory(StrEnum):
@@ -42,6 +56,17 @@ class Measured:
     is_default: bool = False
     is_for_keys: bool = False
 
+    @classmethod
+    def of_objective(cls, objective: ObjectiveFacts) -> Measured:
+        """Return what a run's evidence says about an objective."""
+        return cls(
+            objective.actual_ms,
+            objective.target_ms,
+            objective.reached,
+            is_default=objective.is_default,
+            is_for_keys=objective.is_for_keys,
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class EventRow:
@@ -56,6 +81,10 @@ class EventRow:
         result: the judgement's words, such as `recovered after a repair`.
         has_failed: as in `Judgement`.
         stated_start: what follows from a start that was stated after sealing; else empty.
+        reservation: that something is lost or left to do, such as `with losses`.
+        verdict: the main run's sealed verdict, for programs.
+        run_class: the main run's. A test with the class `tabletop` has recovered nothing.
+        origin: the shipped runbook that `runbook` is, extends or copies.
     """
 
     id: RunId
@@ -76,3 +105,137 @@ class EventRow:
     deviations: int
     cancelled_runs: int = 0
     stated_start: str = ""
+    reservation: str = ""
+    verdict: Verdict = Verdict.NOT_FINISHED
+    run_class: RunClass = RunClass.DRILL
+    origin: str = ""
+
+    @property
+    def headline(self) -> str:
+        """The result with its reservation, such as `recovered, with losses`."""
+        return ", ".join(filter(None, (self.result, self.reservation)))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return every field."""
+        return {**asdict(self), "runs": list(self.runs), "health": self.health.name.lower()}
+
+    @classmethod
+    def from_json(cls, row: Mapping[str, Any]) -> EventRow:
+        """Read the result of `to_json`; raise `LookupError`, `TypeError` or `ValueError`."""
+        converted = {
+            "category": EventCategory(row["category"]),
+            "end": EventEnd(row["end"]),
+            "health": Health[str(row["health"]).upper()],
+            "verdict": Verdict(row["verdict"]),
+            "run_class": RunClass(row["run_class"]),
+            "began_ms": int(row["began_ms"]),
+            "last_ms": int(row["last_ms"]),
+            **{
+                name: Measured(**{**row[name], "reached": Reached(row[name]["reached"])})
+                for name in ("recovery_time", "backup_age")
+            },
+        }
+        return cls(**{**row, **converted})
+
+
+def order_runs(event: Event, runs: Sequence[EvidenceFacts]) -> list[EvidenceFacts]:
+    """Return those of `runs` that belong to an event, in its record's order: the main run first."""
+    main = event.main_run.run
+    facts_by_run = {facts.run: facts for facts in runs}
+    ids = dict.fromkeys([*event.runs_of(main), *event.runs_before(main), *event.run_ids()])
+    return [facts_by_run[run] for run in ids if run in facts_by_run]
+
+
+def describe_event(
+    event: Event,
+    runs: Sequence[EvidenceFacts],
+    additions: Sequence[Mapping[str, Any]] = (),
+    judgement: Judgement | None = None,
+) -> EventRow:
+    """Return an event's row, with the result that `verify` computes from the same runs.
+
+    Parameters:
+        runs: the facts of its runs, in any order. The main run must be among them.
+        additions: the rows of `read_additions`, which may state the event's start.
+        judgement: for a drill, the one that its screen has shown.
+    """
+    runs = order_runs(event, runs)
+    main = runs[0]
+    judgement = judgement or _judge_event(event, runs)
+    row = EventRow(
+        id=event.id,
+        run=RunId(main.run),
+        runs=event.run_ids(),
+        category=_find_category(main),
+        is_lab=main.is_lab,
+        runbook=main.runs[0].runbook,
+        subject=_name_subject(main),
+        began_ms=event.runs[0].created_ms,
+        last_ms=max(facts.last.at_ms for facts in runs),
+        end=_find_end(main, judgement),
+        result=judgement.verdict,
+        health=judgement.health,
+        has_failed=judgement.has_failed,
+        recovery_time=_measure_recovery(runs, judgement),
+        backup_age=Measured.of_objective(judgement.rpo or main.rpo),
+        deviations=sum(len(happenings_of(facts)) for facts in runs),
+        cancelled_runs=sum(facts.is_cancelled for facts in runs),
+        stated_start=str(judge_stated_start(runs, additions) or ""),
+        reservation=judgement.reservation,
+        verdict=main.verdict,
+        run_class=RunClass(main.run_class),
+        origin=main.runs[0].origin or main.runs[0].runbook,
+    )
+    if event.main_run.role is EventRole.CATCH_UP:  # no consumer is back before the takeover
+        row = replace(
+            row,
+            end=EventEnd.CANCELLED if main.is_cancelled else EventEnd.UNFINISHED,
+            result=str(Verdict.NOT_RECOVERED),
+            health=Health.DOWN,
+            has_failed=True,
+            recovery_time=Measured(None, row.recovery_time.target_ms, Reached.NOT_YET),
+        )
+    # A real loss stays "not recovered", however early its recovery was cancelled.
+    is_unplayed = all(facts.is_cancelled and not facts.sends for facts in runs)
+    if is_unplayed and row.category is not EventCategory.INCIDENT:
+        return replace(row, result=CANCELLED_EARLY)
+    return row
+
+
+def _judge_event(event: Event, runs: Sequence[EvidenceFacts]) -> Judgement:
+    """Judge like the event's record: only the recovery of an HSM must be protected again."""
+    main = runs[0]
+    actions = {step.action for step in main.steps}
+    is_recovery = needs_protection(actions, main.inputs, main.run_class)
+    if is_recovery or event.run_ids(EventRole.FOLLOW_UP, EventRole.CATCH_UP):
+        return judge_incident(runs)
+    return judge_run(main, runs[1:])
+
+
+def _find_category(main: EvidenceFacts) -> EventCategory:
+    if main.is_planned_change:
+        return EventCategory.PLANNED_CHANGE
+    return EventCategory.INCIDENT if main.run_class == RunClass.INCIDENT else EventCategory.TEST
+
+
+def _find_end(main: EvidenceFacts, judgement: Judgement) -> EventEnd:
+    if main.status == "finished" or judgement.is_repaired:
+        return EventEnd.FINISHED
+    return EventEnd.CANCELLED if main.is_cancelled else EventEnd.UNFINISHED
+
+
+def _name_subject(main: EvidenceFacts) -> str:
+    names = (text(main.inputs.get(name)) for name in _SUBJECT_INPUTS)
+    return name_of(next(filter(None, names), ""))
+
+
+def _measure_recovery(runs: Sequence[EvidenceFacts], judgement: Judgement) -> Measured:
+    measured = Measured.of_objective(judgement.rto or runs[0].rto)
+    if measured.actual_ms is None:
+        return measured
+    times = incident_times(runs)
+    return replace(
+        measured,
+        is_lower_bound=runs[0].incident is not None and not times.is_start_known,
+        is_upper_bound=times.service_back_earliest_ms is not None,
+    )

@@ -8,11 +8,11 @@ from typing import Final
 
 from drengine.common.errors import UsageError
 from drengine.common.text import shorten
+from drengine.common.times import DAY_MS
 
 MOST_YEARS: Final = 10
 _MOST_DAYS: Final = MOST_YEARS * 366
 _FIRST_YEAR: Final = 2000
-_DAY_MS: Final = 86_400_000
 
 _YEAR: Final = r"(?P<year>\d{4})"
 _SEPARATOR: Final = r"[-/. _]"
@@ -74,7 +74,7 @@ def parse_period(text: str, now_ms: int) -> Period:
             hint=f"Give a year, a quarter, a month or two dates, in UTC: {today.year}, {quarter},"
             f" {today:%Y-%m} or {today:%Y}-01-01..{today}",
         ) from None
-    return Period(name, _start_ms(first), _start_ms(last) + _DAY_MS)
+    return Period(name, _start_ms(first), _start_ms(last) + DAY_MS)
 
 
 def _read_days(text: str) -> tuple[str, date, date]:
@@ -90,7 +90,7 @@ def _read_days(text: str) -> tuple[str, date, date]:
     name, first_month, last_month = parts["year"], 1, 12
     if "quarter" in parts:
         quarter = int(parts["quarter"])
-        if not 1 <= quarter <= 4:
+        if quarter not in range(1, 5):
             raise ValueError("a year has the quarters Q1 to Q4")
         name, first_month, last_month = f"{name}-Q{quarter}", quarter * 3 - 2, quarter * 3
     elif "month" in parts:
@@ -103,7 +103,7 @@ def _read_days(text: str) -> tuple[str, date, date]:
 
 def _read_month(text: str) -> int:
     month = int(text) if text.isdigit() else _MONTH_NUMBERS.get(text.upper(), 0)
-    if not 1 <= month <= 12:
+    if month not in calendar.Month:
         raise ValueError(f"there is no month {text}")
     return month
 
