@@ -224,6 +224,12 @@ def _read_action(row: Mapping[str, Any], last_day: str) -> CorrectiveAction:
     )
 
 
+def name_person(change: Mapping[str, Any]) -> str:
+    """Return who has changed an action, and who signed if that is someone else; else empty."""
+    by, signer = text(change.get("by")), text(change.get("signed_by"))
+    return f"{by} (signed by {signer})" if by and signer not in ("", by) else by
+
+
 def _read_last_test(row: Mapping[str, Any]) -> LastTest:
     return LastTest(
         text(row.get("run")),

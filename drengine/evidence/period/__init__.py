@@ -3,6 +3,7 @@
     period     a year, a quarter, a month or two dates, in UTC
     events     one row for each event, from its result
     checks     the daily checks: days with a backup, and findings
+    actions    the corrective actions, as they stood at the period's end
     report     the whole report, which every page, file and screen shows
 
 Nothing here judges an event: `evidence/event/result` does. `protect/period` reads the records.

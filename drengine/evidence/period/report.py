@@ -29,6 +29,7 @@ class ActionRow:
         opened_by, closed_by: empty if no person was recorded.
         closed_ms: None if it is open now. It can be after the period.
         was_open, was_overdue: at the end of the period, or now if that hasn't ended.
+        flaw: why a change of this open action doesn't count, such as a leaver's closure; or empty.
     """
 
     id: str
@@ -43,6 +44,7 @@ class ActionRow:
     closing_note: str
     was_open: bool
     was_overdue: bool
+    flaw: str = ""
 
 
 @dataclass(frozen=True, slots=True)
