@@ -5,6 +5,8 @@ from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
+import msgspec
+
 from drengine.common.ids import RunId
 from drengine.common.json_values import text
 from drengine.estate.access.restored_instances import name_of
@@ -16,11 +18,14 @@ from drengine.evidence.event.result import Judgement, judge_incident, judge_run
 from drengine.evidence.event.stated_start import judge_stated_start
 from drengine.evidence.facts.times import incident_times
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
+from drengine.evidence.period.period import Period
 from drengine.evidence.report.deviations import happenings_of
 from drengine.runbook.types.runbook import RunClass
 
 CANCELLED_EARLY: Final = "cancelled before any request"
-_SUBJECT_INPUTS: Final = ("source_hsm", "hsm", "vault", "source_instance", "primary", "key_hsm")
+_SUBJECT_INPUTS: Final = (
+    *("source_hsm", "hsm", "vault", "first_vault", "source_instance", "target_hsm", "region"),
+)
 
 
 class EventCategory(StrEnum):
@@ -75,9 +80,10 @@ class EventRow:
     Attributes:
         run: the main run, which `drengine report` takes.
         runs: all its runs, the oldest first.
-        subject: the HSM, vault or instance that it was about.
+        subject: the HSM, vault, instance or region that it was about.
         began_ms: when its first run was created. This alone decides its period.
-        last_ms: the time of its last record.
+        last_ms: when its last run ended, or the last record of an open run. Sealing, which may
+            come much later, doesn't change it.
         result: the judgement's words, such as `recovered after a repair`.
         has_failed: as in `Judgement`.
         stated_start: what follows from a start that was stated after sealing; else empty.
@@ -122,20 +128,12 @@ class EventRow:
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> EventRow:
         """Read the result of `to_json`; raise `LookupError`, `TypeError` or `ValueError`."""
-        converted = {
-            "category": EventCategory(row["category"]),
-            "end": EventEnd(row["end"]),
-            "health": Health[str(row["health"]).upper()],
-            "verdict": Verdict(row["verdict"]),
-            "run_class": RunClass(row["run_class"]),
-            "began_ms": int(row["began_ms"]),
-            "last_ms": int(row["last_ms"]),
-            **{
-                name: Measured(**{**row[name], "reached": Reached(row[name]["reached"])})
-                for name in ("recovery_time", "backup_age")
-            },
-        }
-        return cls(**{**row, **converted})
+        return msgspec.convert({**row, "health": Health[str(row["health"]).upper()].value}, cls)
+
+    def goes_on_in(self, period: Period) -> bool:
+        """Whether the event began before a period, and hadn't ended when that began."""
+        has_ended = self.end is not EventEnd.UNFINISHED and self.last_ms < period.start_ms
+        return self.began_ms < period.start_ms and not has_ended
 
 
 def order_runs(event: Event, runs: Sequence[EvidenceFacts]) -> list[EvidenceFacts]:
@@ -171,7 +169,7 @@ def describe_event(
         runbook=main.runs[0].runbook,
         subject=_name_subject(main),
         began_ms=event.runs[0].created_ms,
-        last_ms=max(facts.last.at_ms for facts in runs),
+        last_ms=max((facts.finished or facts.last).at_ms for facts in runs),
         end=_find_end(main, judgement),
         result=judgement.verdict,
         health=judgement.health,

@@ -1,13 +1,18 @@
 """Hold the report of a period. The screen, the page, JSON, CSV and the package only show it."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+import msgspec
 
 from drengine.common.ids import RunId
 from drengine.evidence.period.checks import CheckSummary
 from drengine.evidence.period.events import EventRow
 from drengine.evidence.period.period import Period
 from drengine.evidence.report.compare import Covered
+
+_EVENT_LISTS: Final = ("events", "continued", "drills")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +87,8 @@ class PeriodReport:
         drills: this machine's drills, which are neither in the kit nor in a package's evidence.
         open_tasks: how many manual tasks of the period's events are open now.
         controls: of the chosen frameworks, by the period's events.
+        outside_kit: the period's runs on this machine that were planned with another kit or none.
+            They aren't counted, and like `drills` they differ between machines.
     """
 
     period: Period
@@ -96,8 +103,21 @@ class PeriodReport:
     open_tasks: int
     controls: Sequence[Covered]
     sources: Sources
+    outside_kit: Sequence[RunId] = ()
 
     @property
     def is_so_far(self) -> bool:
         """Whether the period hadn't ended when the report was written."""
         return self.written_ms < self.period.end_ms
+
+    def to_json(self) -> dict[str, Any]:
+        """Return every field under its own name, and `is_so_far`."""
+        rows = {name: [row.to_json() for row in getattr(self, name)] for name in _EVENT_LISTS}
+        document: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(asdict(self) | rows))
+        return {**document, "is_so_far": self.is_so_far}
+
+    @classmethod
+    def from_json(cls, document: Mapping[str, Any]) -> PeriodReport:
+        """Read the result of `to_json`; raise `LookupError`, `TypeError` or `ValueError`."""
+        rows = {name: [*map(EventRow.from_json, document[name])] for name in _EVENT_LISTS}
+        return msgspec.convert({**document, **rows}, cls)
