@@ -8,6 +8,7 @@
     bundle/       write, seal and verify a folder: `seal.seal`, `verify_bundle`
     operations/   what commands do with existing evidence: verify, review, compare, archive
     record_fields the texts that people give for the auditor's record
+    spreadsheet   CSV in which text stays text
 
 `report/appearance` chooses colours, headlines and counts; the templates only lay them out. A change
 that moves the RTO needs a new `MEASURE` (see `facts/times`).

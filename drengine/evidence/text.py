@@ -20,6 +20,11 @@ def utc(ms: int) -> str:
     return (_EPOCH + timedelta(milliseconds=ms)).isoformat(" ", "seconds")[:19] + "Z"
 
 
+def day(ms: int) -> str:
+    """Return the date as `2026-11-22`."""
+    return utc(ms)[:10]
+
+
 def clock(ms: int) -> str:
     """Return the time of day as `10:00`."""
     return utc(ms)[11:16]

@@ -5,6 +5,9 @@
     checks     the daily checks: days with a backup, and findings
     actions    the corrective actions, as they stood at the period's end
     report     the whole report, which every page, file and screen shows
+    answers    the sentences of the first page, which the terminal shows, too
+    page       the record as HTML, with the drawings that `chart` lays out
+    csv        the table of events for a spreadsheet
 
 Nothing here judges an event: `evidence/event/result` does. `protect/period` reads the records.
 """

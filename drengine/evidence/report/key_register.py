@@ -1,8 +1,5 @@
 """List each key of an inventory with its type, dates, rotation and consumers."""
 
-import csv
-import io
-import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
@@ -15,6 +12,7 @@ from drengine.estate.consumers.key_users import key_and_version, key_of_role
 from drengine.estate.consumers.kinds import kind_of
 from drengine.estate.consumers.named_servers import listed_versions, title_of
 from drengine.estate.inventory import Inventory, KeyEntry
+from drengine.evidence.spreadsheet import escape_formula, escape_name, write_csv
 
 NOT_RECORDED: Final = "not recorded"
 NOTE: Final = (
@@ -28,15 +26,6 @@ _INCOMPLETE: Final = "others may exist: the search was incomplete"
 _EVERY_KEY: Final = ""
 _LAST_SECOND: Final = 253_402_300_799
 _NAME_COLUMNS: Final = ("key", "version", "consumers", "hsm")
-_FORMULA: Final = re.compile(r"\s*[=+@-]")
-_BEFORE_INNER_FORMULA: Final = re.compile(r'(?<=[;\t\r\n])(?=[\s"]*[=+@-])')
-"""In many locales, spreadsheets split at semicolons or tabs, and then ignore a cell's quotes."""
-
-_CONVERTED: Final = re.compile(
-    r"[^a-z]|(true|false)$|(jan|feb|m[aä]r|apr|ma[iy]|ju[nl]|aug|sep|o[ck]t|nov|de[cz])[a-z]*[-\d]+$",
-    re.IGNORECASE,
-)
-"""Names that a spreadsheet may read as a number, a date or a truth value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,19 +163,11 @@ def _application_consumers(
 
 
 def register_csv(rows: Sequence[KeyRow]) -> bytes:
-    """Return the register as CSV, with the byte order mark by which Excel recognizes UTF-8."""
+    """Return the register as CSV."""
     columns = [column.name for column in fields(KeyRow)]
-    text = io.StringIO()
-    writer = csv.writer(text, quoting=csv.QUOTE_ALL)
-    writer.writerow(columns)
-    writer.writerows(
-        [_escape_cell(column, getattr(row, column)) for column in columns] for row in rows
-    )
-    return text.getvalue().encode("utf-8-sig")
+    cells = ([_escape_cell(column, getattr(row, column)) for column in columns] for row in rows)
+    return write_csv(columns, cells)
 
 
 def _escape_cell(column: str, text: str) -> str:
-    """Prefix an apostrophe to text that a spreadsheet would convert, or run as a formula."""
-    is_misread = (_CONVERTED if column in _NAME_COLUMNS else _FORMULA).match(text)
-    text = _BEFORE_INNER_FORMULA.sub("'", text)
-    return f"'{text}" if is_misread else text
+    return escape_name(text) if column in _NAME_COLUMNS else escape_formula(text)
