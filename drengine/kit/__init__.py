@@ -10,6 +10,7 @@ verified.
     open_from_request          the same for a person who has only a request file
     publish, manage_people     sign a new version
     messages, journals         a run's requests to people, and its journal's copy
+    seals                      the sealed bundles of runs
     production, results        which HSM is in production, and how runs have ended
     options, config_file, lock
                                a command's options, `drengine.yaml` and `drengine.lock`

@@ -6,8 +6,10 @@ names the newest part, and with it the whole copy.
 """
 
 import io
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
+from functools import partial
 from itertools import islice
 from pathlib import PurePosixPath
 from typing import Any, Final
@@ -32,13 +34,15 @@ from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
 from drengine.engine.trust.signatures import Signer
 from drengine.kit.format.records import KitRecord, sign_record
-from drengine.kit.kit import Kit
+from drengine.kit.kit import Kit, offline_view
 from drengine.kit.run_link import domain_input
 lazy from drengine.ceremony.documents.domain import DESCRIPTION_SCHEMA
 lazy from drengine.engine.journal.archive import DocumentEntry, digests_in
 
 _RUNS: Final = "runs"
 """The folder that repeats each holder's first and last head, so that listing runs is quick."""
+
+_LISTED_RUN: Final = re.compile(rf"{_RUNS}/(r-[0-9a-f]{{12}})/")
 
 _PARTS_AT_ONCE: Final = 16
 _MAX_LISTED_PARTS: Final = 1_000
@@ -106,6 +110,12 @@ def kit_runs(kit: Kit, run: str = "") -> list[CopyHead]:
     return sorted(best_by_run.values(), key=lambda head: -head.at_ms)
 
 
+def list_named_runs(kit: Kit) -> list[RunId]:
+    """Return the runs for which the kit has a head, whether or not that is validly signed."""
+    matches = filter(None, map(_LISTED_RUN.match, kit.names(_RUNS)))
+    return [*dict.fromkeys(RunId(match[1]) for match in matches)]
+
+
 def newest_head(kit: Kit, listed: CopyHead) -> CopyHead:
     """Return the newest signed head of a run's copy, from the same machine's turn as `listed`.
 
@@ -153,7 +163,25 @@ def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
     Raises:
         KitRefused: a part is missing or was changed.
     """
-    _download_parts(kit, head.run)
+    return _join_parts(_read_parts(kit, head))
+
+
+def download_copy(kit: Kit, head: CopyHead) -> Callable[[], dict[str, bytes]]:
+    """Verify and store a run's copy, and return a function that reads it like `read_copy`.
+
+    That function needs no open kit, so a caller can hold one copy in memory at a time.
+
+    Raises:
+        KitRefused: a part is missing or was changed.
+    """
+    _read_parts(kit, head)
+    return partial(read_copy, offline_view(kit), head)
+
+
+def _read_parts(kit: Kit, head: CopyHead) -> list[ZipFile]:
+    """Return the verified parts of a copy, the newest first."""
+    if kit.problem is None:
+        _download_parts(kit, head.run)
     parts = []
     sha256 = head.part
     while sha256:
@@ -163,6 +191,10 @@ def read_copy(kit: Kit, head: CopyHead) -> dict[str, bytes]:
             raise KitRefused(f"{name} is missing or was changed")
         parts.append(ZipFile(io.BytesIO(data)))
         sha256 = parts[-1].comment.decode()
+    return parts
+
+
+def _join_parts(parts: Sequence[ZipFile]) -> dict[str, bytes]:
     files: dict[str, bytes] = {}
     for part in reversed(parts):
         for name in part.namelist():
@@ -322,7 +354,7 @@ class KitCopy:
         for sha256, data in objects.items():
             if sha256 == domain_sha256 and DESCRIPTION_SCHEMA.encode() not in data:
                 continue  # of the security domain, only the public description may be copied
-            if _is_secret(data):
+            if is_secret(data):
                 continue
             files[f"objects/{sha256}"] = data
         return files
@@ -358,7 +390,7 @@ class KitCopy:
             raise KitUnavailable(f"{name} in the kit was changed", hint="Remove that file.")
 
 
-def _is_secret(data: bytes) -> bool:
+def is_secret(data: bytes) -> bool:
     """Return whether data looks like a security domain, a restore blob or a private key."""
     text = unwrap(data).replace(b"\0", b"")  # PowerShell writes UTF-16
     return any(mark in text for mark in _SECRET_MARKS) or has_private_key(data)

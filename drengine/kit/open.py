@@ -135,20 +135,26 @@ def read_kit(
     reporter: Reporter = SILENT,
     use: KitUse = KitUse.READ,
     sign_in: SignIn | None = None,
+    *,
+    reads_history: bool = False,
 ) -> Iterator[KitReading]:
     """Open the kit for a command that only shows something, and must work while the kit hangs.
 
     The kit is read for a limited time, or else its replica, and then this machine's own copy. Each
     verified file is kept, so the next command continues where this one has stopped. An error is
     part of the result, and isn't raised.
+
+    Parameters:
+        reads_history: limit only the time of each request, because years of records take long.
     """
     with ExitStack() as stack:
         reading = KitReading()
         try:
             with restoring_stdout():
                 if kit_options := find_kit(home, options, reporter):
+                    sign_in = sign_in or SignIn()
                     opening = open_kit(
-                        home, kit_options, sign_in or SignIn(), use, reporter, is_for_display=True
+                        home, kit_options, sign_in, use, reporter, is_for_display=not reads_history
                     )
                     reading = KitReading(stack.enter_context(opening))
         except DrError as error:

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from drengine.cli import output
+from drengine.cli.asking import can_ask
 from drengine.cli.evidence.ready import TO_DO, print_findings
 from drengine.cli.kit.person import TerminalPerson
+from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.runs.lab_variables import home_with_lab_variables
 from drengine.cli.terminal import Terminal
 from drengine.common.errors import DrError, StepFailed, UsageError
@@ -76,8 +78,10 @@ def run_task(
             sign_in = follow_hsm(sign_in, opened.config.hsm, Terminal(home))
             return _run_job_option(opened, sign_in, job_key, output_format, heartbeat, **job)
     reporter = _StepReporter(home, verbose=details)
+    has_person = passphrase or can_ask(output_format)
+    access = kit_access(home, kit, passphrase, output_format) if has_person else None
     check_result, incidents = check_estate(
-        CheckJob(home, sign_in, reporter), kit, job_key, heartbeat
+        CheckJob(home, sign_in, reporter), kit, job_key, heartbeat, access
     )
     page = _write_page(home, check_result)
     if output_format == "json":

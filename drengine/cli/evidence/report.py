@@ -100,7 +100,7 @@ def report_command(
         details = {**about, TEST_EVERY: interval_ms(test_every)}
         if details[TEST_EVERY] == 0:
             raise click.UsageError("--test-every needs a time above zero, such as 365d.")
-        with open_task_list(home, access, Terminal(home)) as task_list:
+        with open_task_list(home, access, Terminal(home), run_name=run) as task_list:
             if package:
                 require_new(package, "the package", option="--package")  # it may have sign-offs
                 signer = signer_from_options(key, passphrase, None, None, None)

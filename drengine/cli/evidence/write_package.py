@@ -20,6 +20,7 @@ from drengine.evidence.report.pdf import why_no_pdf
 from drengine.host.home import Home
 from drengine.kit.identity import read_identity
 from drengine.recover.incident import package
+from drengine.recover.incident.publish import publish_pending
 from drengine.recover.incident.record import AuditRecord
 from drengine.recover.incident.report import report_incident
 from drengine.recover.incident.task_list import TaskList
@@ -57,7 +58,10 @@ def package_report(
         _ask_for_actions(home, run, report.record)
     if unsealed or can_ask(output_format):
         del report  # the facts of a large estate shouldn't be in memory twice
-        package.seal_runs(home, unsealed, signer, task_list.reporter)
+        for unsealed_run in unsealed:
+            package.seal_run(task_list, unsealed_run, signer)
+        if task_list.kit:
+            publish_pending(task_list.kit, task_list.access, task_list.reporter)
         report = report_incident(task_list, run, {})
     why_not = why_no_pdf()
     package.write_package(report, signer, out, with_pdf=not why_not)

@@ -72,14 +72,20 @@ from drengine.recover.incident.summary import (
     summarize_incidents,
 )
 from drengine.runbook.types.findings import Severity
+from drengine.runs.drive.options import KitAccess
 from drengine.runs.drive.taken_over import notice_take_overs
 from drengine.runs.notify.heartbeat import send_heartbeat
 from drengine.runs.past_checks.history import HsmHistory
 from drengine.runs.status.temporary_roles import find_temporary_roles
+lazy from drengine.recover.incident.publish import publish_pending
 
 
 def check_estate(
-    job: CheckJob, options: KitOptions, job_key_ref: str = "", heartbeat: str = ""
+    job: CheckJob,
+    options: KitOptions,
+    job_key_ref: str = "",
+    heartbeat: str = "",
+    access: KitAccess | None = None,
 ) -> tuple[HsmReadiness, list[IncidentSummary]]:
     """Check the production HSM; return its readiness and the current incidents.
 
@@ -88,6 +94,7 @@ def check_estate(
     Parameters:
         job_key_ref: the reference to the key that signs results; empty for this machine's.
         heartbeat: the reference to a monitor's URL; empty for the one in `drengine.yaml`.
+        access: the key of a person, to publish what the kit lacks; None for an unattended job.
 
     Raises:
         DrError: nothing says which HSM to back up, or the state directory can't be written.
@@ -200,6 +207,8 @@ def check_estate(
         # 7. Notify people and the monitor, and list the incidents.
         notify_findings(kit, readiness.hsm, readiness.headline, readiness.todo)
         _notify_monitor(job, heartbeat or absolute_reference(kit, kit.config.heartbeat), readiness)
+        if access:
+            publish_pending(kit, access, job.reporter)
         return readiness, _current_incidents(job, kit)
 
 

@@ -24,7 +24,7 @@ A vault's repair is a single run: `open_repairs` finds it, and `vault_run` plans
 `index.open_index` lists the incidents of the state directory and the kit, and `summary` describes
 them with their manual tasks. The index's store is read-only, and includes the kit's signed copies.
 `report` writes an incident's folder; `page` and `record` decide what its two pages say.
-`package` signs that folder for an auditor.
+`package` signs that folder for an auditor, and `event_evidence` collects the runs of a period.
 
 `report` labels a damaged bundle. In `unsealed/`, it deletes only its own, unchanged files.
 
@@ -36,5 +36,6 @@ The other modules:
 known_runs, copied_runs       the runs that `recover` may continue, also other machines'
 choose_one_hsm, left_behind   the plan of `switch_hsms`, and what it doesn't copy
 wrap_up                       seals the runs that have ended, and writes the report
+bundles, publish              this machine's sealed bundles, and what the kit still lacks
 task_list, watch              an incident for `drengine actions`, and for a waiting approver
 """

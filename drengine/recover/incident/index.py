@@ -5,7 +5,7 @@ that also has the kit's signed copies, so `read_run`, `read_facts` and `read_sou
 run of the index, wherever it ran.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
@@ -32,7 +32,14 @@ from drengine.evidence.event.identity import Event
 from drengine.host.home import Home
 from drengine.kit.closures import copy_closures
 from drengine.kit.format.hsm_succession import signed_hsms
-from drengine.kit.journals import CopyHead, holder_rank, kit_runs, newest_head, read_copy
+from drengine.kit.journals import (
+    CopyHead,
+    download_copy,
+    holder_rank,
+    kit_runs,
+    list_named_runs,
+    newest_head,
+)
 from drengine.kit.kit import Kit
 from drengine.kit.open_work import (
     OpenWork,
@@ -157,7 +164,8 @@ class KitCopies:
 
     Attributes:
         heads: the newest signed head of each run.
-        files: the verified copy of each run that this home lacks, or that was continued elsewhere.
+        files: for each run that this home lacks, or that was continued elsewhere, a function that
+            reads its verified copy.
         unreadable: run -> why its copy can't be used, and the remedy. These are all the runs that
             the kit knows of, and whose state and tasks are unknown here.
         outcomes: the signed outcome of each run of an incident. It can outlast the run's copy.
@@ -171,7 +179,7 @@ class KitCopies:
     """
 
     heads: dict[RunId, CopyHead] = field(default_factory=dict)
-    files: dict[RunId, Mapping[str, bytes]] = field(default_factory=dict)
+    files: dict[RunId, Callable[[], Mapping[str, bytes]]] = field(default_factory=dict)
     unreadable: dict[RunId, str] = field(default_factory=dict)
     followed: dict[RunId, bool] = field(default_factory=dict)
     accepted: set[str] = field(default_factory=set)
@@ -203,6 +211,15 @@ class KitCopies:
             for run, why in self.unreadable.items()
             if lost_journal_id(run) not in self.accepted
         ]
+
+    @property
+    def retired(self) -> dict[RunId, str]:
+        """Each run that is read from a copy whose key is retired -> a clause that says so."""
+        return {
+            run: f"the key with which {head.by} signed its copy has since been retired"
+            for run, head in self.heads.items()
+            if head.is_retired and run in self.files
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,9 +350,11 @@ class Index:
             if outcome := self.copies.outcomes.get(run):
                 is_related = incident.recovery.target in outcome.hsms
                 at_ms = outcome.began_ms or outcome.open_ms
-            else:  # a head doesn't say which HSM its run is about
-                is_related = True
-                at_ms = self.copies.heads[run].at_ms
+            elif head := self.copies.heads.get(run):  # it doesn't say which HSM its run is about
+                is_related = head.run_class == RunClass.INCIDENT
+                at_ms = head.at_ms
+            else:
+                continue
             if is_related and at_ms > incident.runs[-1].created_ms:
                 return run
         return ""
@@ -354,7 +373,7 @@ def open_index(
 ) -> Iterator[Index]:
     """Open the list of the incidents and runs of this machine and, if given, of a kit.
 
-    A `Kit` adds only its real incidents. Pass `read_copies(kit, run_class)` to add its drills.
+    A `Kit` adds only its real incidents. `read_copies` and `read_history` give other classes.
     Whoever decides something by `incidents` passes `with_joins=False`, as for `list_events`.
     """
     copies = read_copies(kit) if isinstance(kit, Kit) else (kit or KitCopies())
@@ -405,10 +424,48 @@ def read_copies(
         besides: the runs to leave out.
     """
     listed = [head for head in kit_runs(kit) if head.run_class == run_class]
+    return _read_listed(kit, listed, besides, with_outcomes=run_class == RunClass.INCIDENT)
+
+
+def read_history(kit: Kit, run_name: str = "") -> KitCopies:
+    """Like `read_copies`, but for a report: of every class but routine, also with retired keys.
+
+    A key is retired whenever its owner leaves, so `KitCopies.retired` only names such copies.
+    Nothing may be continued or sealed from them.
+
+    Parameters:
+        run_name: read only real incidents, and the class of the runs whose id begins so.
+    """
+    heads = kit_runs(kit)
+    classes = {head.run_class for head in heads if head.run.startswith(run_name)}
+    classes = (classes | {RunClass.INCIDENT}) - {RunClass.ROUTINE}
+    listed = [head for head in heads if head.run_class in classes]
+    copies = _read_listed(kit, listed, (), with_outcomes=True, with_retired=True)
+    named = {run for run in list_named_runs(kit) if run.startswith(run_name)}
+    unsigned = named - {head.run for head in heads} - copies.unreadable.keys()
+    for run in sorted(unsigned - _runs_current_here(kit.home, unsigned, {})):
+        why = f"its copy has no valid signature of an operator. {_how_to_copy(run)}"
+        copies.unreadable[run] = f"{kit.problem.message}." if kit.problem else why
+    return copies
+
+
+def _read_listed(
+    kit: Kit,
+    listed: Sequence[CopyHead],
+    besides: Collection[str],
+    *,
+    with_outcomes: bool,
+    with_retired: bool = False,
+) -> KitCopies:
+    """Return the copies with these heads, and what else the kit says about their runs.
+
+    Parameters:
+        with_outcomes: also expect a copy of each incident's run that has a signed outcome.
+    """
     heads = {head.run: newest_head(kit, head) for head in listed if head.run not in besides}
     work = OpenWork.read(kit)
     copies = KitCopies(heads, followed=daily_check_follows(kit), accepted=set(work.accepted))
-    if run_class == RunClass.INCIDENT:
+    if with_outcomes:
         of_incidents = (outcome for outcome in work.outcomes if outcome.recovery or outcome.open_ms)
         copies.outcomes.update({RunId(outcome.run): outcome for outcome in of_incidents})
     copies.switches.update({switch.run: switch for switch in open_switches(kit)})
@@ -430,10 +487,12 @@ def read_copies(
     for run in runs:
         if run in current_here:
             continue
+        head = heads.get(run)
         try:
-            copies.files[run] = _read_trusted_copy(kit, run, heads.get(run))
+            copies.files[run] = _download_trusted(kit, run, head, with_retired=with_retired)
         except KitRefused as error:
-            why = f"{error.message}. {error.hint or _how_to_copy(run)}{_how_to_accept_loss(run)}"
+            why = f"{error.message}. {error.hint or _how_to_copy(run)}"
+            why += _how_to_accept_loss(run, head)
             copies.unreadable[run] = f"{kit.problem.message}." if kit.problem else why
     # Commands that don't open the kit must know this, too. The home may be read-only.
     if (copies.followed or copies.accepted) and kit.home.has_runs():
@@ -442,24 +501,28 @@ def read_copies(
     return copies
 
 
-def _read_trusted_copy(kit: Kit, run: RunId, head: CopyHead | None) -> dict[str, bytes]:
-    """Return the files of a run's copy; raise `KitRefused` if it is missing or can't be trusted."""
+def _download_trusted(
+    kit: Kit, run: RunId, head: CopyHead | None, *, with_retired: bool
+) -> Callable[[], Mapping[str, bytes]]:
+    """Download a run's copy; raise `KitRefused` if it is missing or can't be trusted."""
     if head is None:
         raise KitRefused("the kit has its result, but no copy of it")
-    if head.is_retired:  # whoever has that key could forge a copy
+    if head.is_retired and not with_retired:  # whoever has that key could forge a copy
         raise KitRefused(
             f"the key with which {head.by} signed its copy is retired",
             hint=f"An operator who lacks the run imports it with '{command_to_import(run)}'."
             f" To sign it again: {_copy_command(run)}",
         )
-    return read_copy(kit, head)
+    return download_copy(kit, head)
 
 
 def _how_to_copy(run: RunId) -> str:
     return f"On a machine that has the run, an operator runs: {_copy_command(run)}"
 
 
-def _how_to_accept_loss(run: RunId) -> str:
+def _how_to_accept_loss(run: RunId, head: CopyHead | None) -> str:
+    if head and head.run_class != RunClass.INCIDENT:
+        return ""  # the daily check has no finding for it
     return f"   # If no machine has it: {command_to_accept(lost_journal_id(run))}"
 
 
@@ -499,12 +562,12 @@ def _was_continued_elsewhere(store: JournalStore, head: CopyHead) -> bool:
 
 def _add_copies(store: CopyStore, copies: KitCopies) -> None:
     """Load the copies into a store, and move each damaged one to `copies.unreadable`."""
-    for run, files in list(copies.files.items()):
+    for run, read_files in list(copies.files.items()):
         try:
-            store.add_copy(files)
+            store.add_copy(read_files())
             note_signature(store, run, copies.heads[run].at_ms)
         except (DrError, LookupError, TypeError, ValueError, AttributeError) as error:
-            remedy = f"{_how_to_copy(run)}{_how_to_accept_loss(run)}"
+            remedy = f"{_how_to_copy(run)}{_how_to_accept_loss(run, copies.heads[run])}"
             copies.unreadable[run] = f"its copy is damaged ({error}). {remedy}"
             del copies.files[run]
     _note_kit_state(store, copies)

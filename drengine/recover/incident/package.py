@@ -1,19 +1,17 @@
 """Write the auditor's package: the record, the report and each run's bundle, signed as a whole."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from drengine.common.errors import InputError
+from drengine.common.errors import GuardError, InputError
 from drengine.common.ids import RunId
 from drengine.common.installation import build_name, template_folder
 from drengine.common.shell import command
 from drengine.common.times import utc_text
 from drengine.engine.trust.signatures import Signer
 from drengine.evidence.bundle.folder import write_files
-from drengine.evidence.bundle.layout import BUNDLE, MANIFEST
 from drengine.evidence.bundle.package import compute_result, sign_statement
 from drengine.evidence.bundle.package_archive import write_archive
 from drengine.evidence.bundle.seal import VERIFIER
@@ -23,18 +21,21 @@ from drengine.evidence.report.pdf import pdf_of
 from drengine.evidence.report.render import render_incident, render_record
 from drengine.host.home import Home, bundle_folder
 from drengine.host.reporter import Reporter
+from drengine.kit.open_work import command_to_import
+from drengine.recover.incident.bundles import find_free_name, list_files, read_bundle
 from drengine.recover.incident.index import Index
 from drengine.recover.incident.record import RECORD, AuditRecord
-from drengine.recover.incident.report import WrittenReport, find_free_name, list_files
+from drengine.recover.incident.report import WrittenReport
+from drengine.recover.incident.task_list import TaskList
 from drengine.runs.history.run_marks import require_and_note_review
-from drengine.runs.reports.seal import SealOptions, seal
+from drengine.runs.reports.seal import SealOptions, seal, seal_from
 
 
 def list_runs_to_seal(index: Index, record: AuditRecord) -> list[RunId]:
     """Return the runs that have no bundle from which the record's figures follow.
 
     Raises:
-        InputError: a bundle is damaged, or such a run is still open or on another machine.
+        InputError: a bundle is damaged, or such a run is still open.
     """
     place = record.place
     for evidence in place.evidence:
@@ -45,10 +46,11 @@ def list_runs_to_seal(index: Index, record: AuditRecord) -> list[RunId]:
             )
     unsealed = [facts for facts in record.runs if not _find_current_bundle(record, facts)]
     for facts in unsealed:
-        if index.is_elsewhere(RunId(facts.run)):
+        if not facts.finished and index.is_elsewhere(RunId(facts.run)):
             raise InputError(
-                f"run {facts.run} is on another machine; no package was written",
-                hint=f"Write the package there, or copy the run's bundle into {place.folder}.",
+                f"run {facts.run} hasn't ended, according to the kit; no package was written",
+                hint="Finish or cancel it. If it has ended, run this on its machine: "
+                + command(t"drengine journal copy {facts.run}"),
             )
         if not facts.finished:
             bundle = find_free_name(place.folder / facts.run)
@@ -63,22 +65,41 @@ def list_runs_to_seal(index: Index, record: AuditRecord) -> list[RunId]:
 def _find_current_bundle(record: AuditRecord, facts: EvidenceFacts) -> Path | None:
     """Return a run's bundle that has all its records, and measures times by today's rules."""
     heads = {run.head_sha256 for run in facts.runs}
-    for bundle in record.place.bundles:
-        journals = json.loads((bundle / MANIFEST).read_bytes())["journals"]
-        if {journal["sha256"] for journal in journals} == heads:
-            sealed_facts = json.loads((bundle / BUNDLE.facts).read_bytes())
-            if sealed_facts.get("measure") == facts.measure:
-                return bundle
-    return None
+    bundles = filter(None, map(read_bundle, record.place.bundles))
+    return next((bundle.folder for bundle in bundles if bundle.is_current(heads)), None)
 
 
-def seal_runs(home: Home, runs: list[RunId], signer: Signer, reporter: Reporter) -> None:
-    """Seal runs in the state directory, where the next report finds them."""
+def seal_run(task_list: TaskList, run: RunId, signer: Signer) -> Path:
+    """Seal a run of this machine or the kit into the state directory, where reports find it.
+
+    An operator's signature on the kit's copy shows that the run was reviewed, if it had to be.
+
+    Raises:
+        GuardError: the run needs a review, or the key that signed its copy is retired.
+    """
+    home, index = task_list.home, task_list.index
+    if why := index.copies.retired.get(run):  # a new seal would vouch for a possible forgery
+        import_run, copy_run = command_to_import(run), command(t"drengine journal copy {run}")
+        raise GuardError(
+            f"run {run} has no current bundle, and {why}",
+            hint=f"Confirm the run with someone who took part. Then run '{import_run}' and"
+            f" '{copy_run}'.",
+        )
+    if index.is_elsewhere(run):
+        folder = find_free_name(bundle_folder(home.folder, run))
+        return seal_from(home, index.store, run, signer, folder, SealOptions())
+    return seal_runs(home, [run], signer, task_list.reporter)[0]
+
+
+def seal_runs(home: Home, runs: list[RunId], signer: Signer, reporter: Reporter) -> list[Path]:
+    """Seal runs of this machine into the state directory, and return their bundles."""
+    bundles = []
     for run in runs:
         with home.open() as store:
             require_and_note_review(store, run, signer.keyid)
         folder = find_free_name(bundle_folder(home.folder, run))
-        seal(home, run, signer, folder, SealOptions(), reporter)
+        bundles.append(seal(home, run, signer, folder, SealOptions(), reporter))
+    return bundles
 
 
 def build_verify_command(record: AuditRecord, out: Path | str) -> str:

@@ -7,7 +7,6 @@ import json
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain, count
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -51,6 +50,7 @@ from drengine.evidence.report.render import render_incident, render_record
 from drengine.host.home import BUNDLES, Home
 from drengine.host.reporter import Reporter
 from drengine.host.store import LATEST, find_run
+from drengine.recover.incident.bundles import fetch_bundles, find_free_name, list_files
 from drengine.recover.incident.index import Incident, Index
 from drengine.recover.incident.page import IncidentPage
 from drengine.recover.incident.record import RECORD, AuditRecord, RecordPlace, read_record
@@ -62,6 +62,7 @@ from drengine.runs.history.later_switches import list_plain_switches
 from drengine.runs.history.task_checklist import Task
 from drengine.runs.reports.corrective_actions import add_to_record
 from drengine.runs.reports.report import actions_document
+from drengine.runs.reports.shared_records import share_records
 from drengine.runs.status.notices import lost_listener_lines
 from drengine.runs.status.result import stop_reason_of
 lazy from drengine.recover.incident.task_list import TaskList
@@ -101,9 +102,21 @@ def report_incident(
     run = _find_main_run(index, run_name, task_list.reporter)
     add_to_record(home, run, details)
     incident = index.incident_of(run)
+    runs = _list_all_runs(index, incident) if incident else _list_record_runs(index.store, run)
+    for line in _describe_retired(index, runs):
+        task_list.reporter.warning(f"⚠ {line}")
+    if task_list.kit:
+        fetch_bundles(task_list.kit, runs)
+        if any(details.values()):
+            share_records(task_list.kit, task_list.access, task_list.reporter)
     if incident is None:
         return write_test_record(home, index, run)
     return write_incident_report(home, index, incident, lacks_kit=task_list.lacks_kit)
+
+
+def _describe_retired(index: Index, runs: Sequence[RunId]) -> list[str]:
+    retired = index.copies.retired.items()
+    return [f"Run {run} is read from the kit, and {why}." for run, why in retired if run in runs]
 
 
 def _find_main_run(index: Index, run_name: str, reporter: Reporter) -> RunId:
@@ -179,6 +192,7 @@ def write_incident_report(
     runs = _list_all_runs(index, incident)
     files = dict(_instruction_files(index, index.tasks(incident)))
     unknown = index.copies.describe_unreadable()
+    unknown += _describe_retired(index, runs)
     if lacks_kit:
         unknown.append("The kit can't be read in full, so other machines' work may be missing.")
     with _locked_folder(home, folder):
@@ -372,7 +386,7 @@ def add_evidence(
             actions = actions_document(home, store, run)
             draft = write_evidence(store, run, drafts / run, actions=actions)
             run_folders = [_move_to_free_name(draft, folder / _UNSEALED / run)]
-        evidence += [_describe_evidence(run, run_folder, folder) for run_folder in run_folders]
+        evidence += [describe_evidence(run, run_folder, folder) for run_folder in run_folders]
     shutil.rmtree(drafts, ignore_errors=True)
     return evidence
 
@@ -468,25 +482,13 @@ def _remove_unsealed(run_folder: Path) -> None:
             subfolder.rmdir()
 
 
-def list_files(folder: Path) -> FolderCheck:
-    """Return the plain files of a folder, without those that file managers leave."""
-    check = FolderCheck(folder)
-    check.list_files()
-    return check
-
-
 def _move_to_free_name(draft: Path, preferred: Path) -> Path:
     """Rename `draft` to `preferred`, with a number added if that exists; return the new path."""
     preferred.parent.mkdir(mode=0o700, exist_ok=True)
     return draft.rename(find_free_name(preferred))
 
 
-def find_free_name(preferred: Path) -> Path:
-    """Return `preferred`, with a number added if that exists."""
-    numbered = (preferred.with_name(f"{preferred.name}-{number}") for number in count(2))
-    return next(path for path in chain([preferred], numbered) if not path.exists())
-
-
-def _describe_evidence(run: RunId, run_folder: Path, folder: Path) -> RunEvidence:
+def describe_evidence(run: RunId, run_folder: Path, folder: Path) -> RunEvidence:
+    """Return the entry for a run's evidence, which is below `folder`."""
     name = run_folder.relative_to(folder).as_posix()
     return RunEvidence(run, name, is_bundle(run_folder), list_files(run_folder).digest(SUMS))

@@ -21,12 +21,13 @@ from drengine.kit.format.records import record_name
 from drengine.kit.kit import Kit
 from drengine.kit.open import read_kit
 from drengine.kit.run_link import KitLink, kit_link
-from drengine.recover.incident.index import Index, open_index
+from drengine.recover.incident.index import Index, open_index, read_history
 from drengine.recover.incident.summary import all_tasks
 from drengine.runbook.types.runbook import RunClass
 from drengine.runs.drive.options import KitAccess
 from drengine.runs.history.task_checklist import CLOSED, Task
 from drengine.runs.history.task_closures import kit_of_run
+lazy from drengine.recover.incident.publish import publish_pending
 lazy from drengine.runs.drive.with_kit import open_linked_kit, operator_signer
 
 
@@ -144,17 +145,32 @@ def list_tasks(index: Index) -> list[Task]:
 
 
 @contextmanager
-def open_task_list(home: Home, access: KitAccess, reporter: Reporter) -> Iterator[TaskList]:
+def open_task_list(
+    home: Home,
+    access: KitAccess,
+    reporter: Reporter,
+    *,
+    all_classes: bool = False,
+    run_name: str = "",
+) -> Iterator[TaskList]:
     """Read the tasks of this machine and, if it can be opened, of the kit.
 
-    Signed closures that the kit lacks are uploaded.
+    What the kit lacks is published, including signed closures.
+
+    Parameters:
+        all_classes: the index has the kit's whole history, as from `read_history`.
+        run_name: it has the part of that history that a report of this run needs.
     """
     with ExitStack() as stack:
-        reading = stack.enter_context(read_kit(home, access.options, reporter))
+        opening = read_kit(home, access.options, reporter, reads_history=all_classes)
+        reading = stack.enter_context(opening)
         if reading.error:
             reporter.warning(f"⚠ The kit isn't used: {reading.why_unknown}")
         kit = reading.kit
-        index = stack.enter_context(open_index(home, kit))
+        if kit:
+            publish_pending(kit, access, reporter)
+        copies = read_history(kit, run_name) if kit and (all_classes or run_name) else kit
+        index = stack.enter_context(open_index(home, copies))
         lacks_kit = bool(reading.why_unknown)
         if kit:
             queue_missing_closures(kit)

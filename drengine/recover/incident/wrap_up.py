@@ -5,7 +5,7 @@ reports are imported on use, because they load Jinja, which `recover` needs only
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from drengine.common.errors import DrError, UsageError
@@ -13,6 +13,7 @@ from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.unexpected import report_if_unexpected
 from drengine.engine.state.notes import SEALED
+from drengine.engine.trust.signatures import Signer
 from drengine.estate.signed_estate import SignedEstate
 from drengine.host.home import Home, bundle_folder
 from drengine.host.reporter import SILENT, Reporter
@@ -33,6 +34,8 @@ from drengine.runs.history.protection import waits_for_signature
 from drengine.runs.history.recoveries import KnownRun
 from drengine.runs.history.run_marks import require_and_note_review, unsigned_starter
 lazy from drengine.evidence.operations.verify import verify
+lazy from drengine.recover.incident.bundles import queue_bundle, read_bundle
+lazy from drengine.recover.incident.publish import why_private
 lazy from drengine.recover.incident.report import write_incident_report, write_test_record
 lazy from drengine.runs.reports.seal import SealOptions, seal
 
@@ -73,6 +76,7 @@ def seal_and_verify(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
             return None
         with home.open() as store:  # the kit was opened before owners admitted keys in the run
             extend_chain(kit, versions_of(store, run))
+        signer = None
         if not folder.exists():
             signer = operator_signer(kit, access)
             with home.open() as store:
@@ -82,6 +86,8 @@ def seal_and_verify(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
             if SEALED not in store.documents(run):
                 store.put_document(run, SEALED, {"by": f"operator:{home.user}"})
         if not verify(folder, trust_folder(kit)).problems:
+            if signer:
+                _queue_for_kit(kit, folder, signer)
             return folder
         why = command(t"doesn't verify. For the reasons: drengine verify {folder}")
     except Exception as error:  # noqa: BLE001 - the recovery must continue
@@ -89,6 +95,14 @@ def seal_and_verify(kit: Kit, access: KitAccess, run: RunId) -> Path | None:
         why = f"wasn't sealed: {error}"
     kit.reporter.warning(f"⚠ The evidence of {run} {why}")
     return None
+
+
+def _queue_for_kit(kit: Kit, folder: Path, signer: Signer) -> None:
+    """Sign a new bundle for the kit while the key is open, without waiting for its upload."""
+    with suppress(DrError, OSError):  # `publish_pending` tries again, and reports a failure
+        bundle = read_bundle(folder)
+        if bundle and not why_private(kit, bundle):
+            queue_bundle(kit, bundle, signer)
 
 
 def write_final_report(

@@ -59,22 +59,29 @@ def seal(
     operator = f"operator:{home.user}"
     with home.open(only_reads=True) as store:
         _record_notes_before_seal(home, store, run, reporter)
-        request = SealRequest(
-            run=run,
-            out=out,
-            signer=signer,
-            with_pdf=options.pdf,
-            previous=_link_to_previous(options.previous) if options.previous else None,
-            actions=actions_document(home, store, run, options.test_every_ms),
-            checkpoints=stored_checkpoints(store, run),
-            without=LostDocuments(options.without, operator, options.reason),
-        )
-        folder = write_bundle(store, request)
+        folder = seal_from(home, store, run, signer, out, options)
     # A failure is ignored: in a read-only state directory, the incident's times can't change.
     with suppress(DrError), home.open() as store:
         if SEALED not in store.documents(run):
             store.put_document(run, SEALED, {"by": operator})
     return folder
+
+
+def seal_from(
+    home: Home, store: JournalStore, run: RunId, signer: Signer, out: Path, options: SealOptions
+) -> Path:
+    """Like `seal`, but only read the run, so that `store` can have another machine's copy."""
+    request = SealRequest(
+        run=run,
+        out=out,
+        signer=signer,
+        with_pdf=options.pdf,
+        previous=_link_to_previous(options.previous) if options.previous else None,
+        actions=actions_document(home, store, run, options.test_every_ms),
+        checkpoints=stored_checkpoints(store, run),
+        without=LostDocuments(options.without, f"operator:{home.user}", options.reason),
+    )
+    return write_bundle(store, request)
 
 
 def _record_notes_before_seal(

@@ -17,7 +17,7 @@ from drengine.common.canonical_json import sha256_hex
 from drengine.common.errors import InputFileError, ShareError
 from drengine.common.keyfiles.wrapping import has_private_key
 from drengine.host.connect import store_input_file
-from drengine.kit.journals import _is_secret
+from drengine.kit.journals import is_secret
 from drengine.recover.planner.find_documents import RecoveryDocuments
 from drengine.runbook.input_types import looks_secret
 from drengine.runs.decisions.override import read_evidence
@@ -64,7 +64,7 @@ def test_each_form_of_a_key_opens_and_is_refused_by_every_guard(key_folder, wrap
         path.write_bytes(data)
         opened = open_key_file(KeySource(path, None, b"p"))
         assert opened.private_key.public_key() == key.public_key()
-        assert _is_secret(data)
+        assert is_secret(data)
         assert not check_file(data, {})[0].holds
         assert not may_be_json(path)
         with pytest.raises(InputFileError):
@@ -103,7 +103,7 @@ def test_a_domain_is_found_and_stored_with_the_digest_of_its_decoded_form(ceremo
     original = path.read_bytes()
     path.write_bytes(wrap(original))
     assert read_domain_file(path) == original
-    assert _is_secret(wrap(original))
+    assert is_secret(wrap(original))
     stored = store_input_file(Mock(put_object=sha256_hex), domain_reference(str(path), "hsm"))
     assert stored["sha256"] == sha256_hex(original)
     documents = RecoveryDocuments("hsm")
