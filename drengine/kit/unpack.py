@@ -26,6 +26,7 @@ from drengine.kit.kit import Kit
 lazy from drengine.engine.trust.enroll import trust_files
 lazy from drengine.host.runbooks.library import Document
 lazy from drengine.host.runbooks.several import runbook_in_place_of
+lazy from drengine.kit.check_signers import CHECK_SIGNERS_FILE, format_check_signers
 
 REQUESTS: Final = "requests"
 
@@ -41,9 +42,10 @@ class Lapse(StrEnum):
 
 
 def trust_folder(kit: Kit) -> Path:
-    """Write the kit's approvers, sealing keys and time-stamp roots as a trust folder; return it."""
+    """Write the kit's people, keys and time-stamp roots as a trust folder; return it."""
     people = kit.content.people
-    return kit.local.unpack("trust", trust_files(people.register, people.sealers, people.tsa))
+    files = trust_files(people.register, people.sealers, people.tsa)
+    return kit.local.unpack("trust", {**files, CHECK_SIGNERS_FILE: format_check_signers(kit.chain)})
 
 
 def join_requests(kit: Kit) -> Iterator[JoinRequest]:

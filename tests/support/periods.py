@@ -5,6 +5,7 @@ from dataclasses import replace
 from drengine.common.times import typed_ms
 from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
+from drengine.evidence.controls.coverage import Covered
 from drengine.evidence.period.checks import BackupDay, CheckSummary, FindingRow, Gap
 from drengine.evidence.period.events import EventCategory, EventEnd, EventRow, Measured
 from drengine.evidence.period.period import Period
@@ -15,7 +16,6 @@ from drengine.evidence.period.report import (
     Sources,
     UnreadRecord,
 )
-from drengine.evidence.report.compare import Covered
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 START = typed_ms("2027-01-01T00:00Z")

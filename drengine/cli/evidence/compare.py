@@ -13,8 +13,9 @@ from drengine.host.home import Home
 from drengine.host.store import find_run
 lazy from drengine.common.text import format_count, format_duration
 lazy from drengine.estate.recovery.outcome import Reached
+lazy from drengine.evidence.controls.coverage import Covered
 lazy from drengine.evidence.operations.compare import compare_runs, coverage, trends
-lazy from drengine.evidence.report.compare import CANCELLED_EARLY, Covered
+lazy from drengine.evidence.report.compare import CANCELLED_EARLY
 lazy from drengine.evidence.text import duration_at_most, utc
 lazy from drengine.runs.history.events import list_events
 

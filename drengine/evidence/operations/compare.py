@@ -10,13 +10,12 @@ from drengine.common.errors import DrError
 from drengine.common.ids import RunId
 from drengine.engine.journal.store import JournalStore
 from drengine.evidence.bundle.folder import read_sources
+from drengine.evidence.controls.coverage import Covered, coverage_of
 from drengine.evidence.corrective_actions_store import read_actions_document, read_additions
 from drengine.evidence.event.identity import Event
 from drengine.evidence.facts.protection import RECOVERY
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.compare import (
-    Covered,
-    coverage_of,
     difference,
     scenarios_of,
     trend_of,

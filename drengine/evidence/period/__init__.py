@@ -3,6 +3,7 @@
     period     a year, a quarter, a month or two dates, in UTC
     events     one row for each event, from its result
     checks     the daily checks: days with a backup, and findings
+    check_results, signed_checks    what one check has shown, and its signed form in a package
     actions    the corrective actions, as they stood at the period's end
     report     the whole report, which every page, file and screen shows
     answers    the sentences of the first page, which the terminal shows, too

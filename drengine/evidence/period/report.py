@@ -7,10 +7,10 @@ from typing import Any, Final
 import msgspec
 
 from drengine.common.ids import RunId
+from drengine.evidence.controls.coverage import Covered
 from drengine.evidence.period.checks import CheckSummary
 from drengine.evidence.period.events import EventRow
 from drengine.evidence.period.period import Period
-from drengine.evidence.report.compare import Covered
 
 _EVENT_LISTS: Final = ("events", "continued", "drills")
 

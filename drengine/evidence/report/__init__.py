@@ -13,5 +13,6 @@ A run's own report:
     run_paragraph       its opening paragraph, and what the run doesn't prove
     appearance, charts, render, pdf, exports    its colours, drawings and files
 
-`compare`, `readiness` and `key_register` are pages of their own.
+`compare`, `readiness` and `key_register` are pages of their own. `stored_check` reads a check
+from a kit.
 """

@@ -1,90 +1,21 @@
-"""Compare runs and events with each other, and show which controls the runs have covered."""
+"""Compare runs and events with each other."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final
 
-from drengine.common.canonical_json import JsonObject
 from drengine.estate.recovery.outcome import Reached, Verdict
-from drengine.evidence.controls import all_controls, supports_of
 from drengine.evidence.event.identity import Event, EventRole
 from drengine.evidence.event.result import judge_among, judge_incident
 from drengine.evidence.event.stated_start import StatedStart, judge_stated_start
-from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.facts.rehearsal import name_result
 from drengine.evidence.facts.types import EvidenceFacts, StepFacts
 from drengine.evidence.report.deviations import happenings_of
 from drengine.evidence.report.incident_timeline import summarize_incident
 from drengine.runbook.types.runbook import RunClass
 
-NEVER: Final = "never tested"
 CANCELLED_EARLY: Final = "cancelled before any request"
 _RECOVERED_VERDICTS: Final = (Verdict.RECOVERED, Verdict.OBJECTIVE_MISSED)
-
-
-@dataclass(frozen=True, slots=True)
-class Covered:
-    """A control, with the run that supports it best.
-
-    Attributes:
-        level: how far that run supports the control.
-        ms: when that run ended; None if no run has shown all that a run can show of the control.
-        is_lab: whether that run was in a lab. A lab proves nothing about the real systems, so a
-            real run is preferred even if it is older.
-    """
-
-    framework: str
-    id: str
-    title: str
-    run: str
-    level: str
-    ms: int | None
-    is_lab: bool
-    missing: tuple[str, ...]
-
-    def is_overdue(self, now_ms: int, every_ms: int, *, lab_counts: bool = False) -> bool:
-        """Whether no run has tested the control within the last `every_ms`.
-
-        A run in a lab counts only with `lab_counts`.
-        """
-        if self.ms is None or (self.is_lab and not lab_counts):
-            return True
-        return now_ms - self.ms > every_ms
-
-
-def coverage_of(
-    runs: Iterable[EvidenceFacts], actions: JsonObject | None = None, *, count_lab: bool = False
-) -> list[Covered]:
-    """Return every control with the run that supports it best.
-
-    A full test counts first, then a real run over one in a lab, then the newer run. Without runs,
-    every control is "never tested". `actions` is the document of corrective actions.
-    """
-    best = {
-        (control.framework, control.id): Covered(
-            control.framework_title, control.id, control.title, "", NEVER, None, False, ()
-        )
-        for control in all_controls()
-    }
-    # The last run that supports a control wins, so real runs come last, and the newest of them.
-    for facts in sorted(runs, key=lambda facts: (not facts.is_lab, facts.last.at_ms)):
-        for support in supports_of(facts, follow_up_of(actions, facts), count_lab=count_lab):
-            control = support.control
-            key = (control.framework, control.id)
-            row = Covered(
-                framework=control.framework_title,
-                id=control.id,
-                title=control.title,
-                run=facts.run,
-                level=support.level,
-                ms=facts.last.at_ms if support.is_tested else None,
-                is_lab=facts.is_lab,
-                missing=support.missing,
-            )
-            # What an incident lacks for a control is said of its recovery, not of its follow-up.
-            if support.is_tested or (best[key].ms is None and not facts.protection):
-                best[key] = row
-    return list(best.values())
 
 
 def _scenario(facts: EvidenceFacts) -> tuple[str, str, bool]:

@@ -71,6 +71,12 @@ def dated_name(folder: str, at_ms: int, envelope: Envelope) -> str:
     return f"{folder}/{_END_OF_TIME_MS - at_ms:014}-{sha256_hex(envelope.payload)[:16]}.json"
 
 
+def time_in_name(name: str) -> int | None:
+    """Return the unverified time in a record's name; None if it isn't such a name."""
+    dated = re.fullmatch(r"[^/]+/([0-9]{14})-[0-9a-f]{16}\.json", name)
+    return _END_OF_TIME_MS - int(dated[1]) if dated else None
+
+
 def record_name(data: bytes) -> str:
     """Return the name in the kit of an unverified record from an offline transfer."""
     envelope, doc = read_unverified(_KIND, data)

@@ -1,5 +1,6 @@
 """Assess each HSM from this machine's runs and its kits, and accept findings: `drengine ready`."""
 
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from drengine.common.files import replace_file
 from drengine.common.ids import root_of
 from drengine.common.shell import command
 from drengine.common.times import utc_text
+from drengine.engine.journal.chain import RunRow
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
 from drengine.engine.state.first_record import as_first_record
@@ -114,7 +116,7 @@ def assess_readiness(
     with ExitStack() as stack:
         readings = _read_kits(home, request.kit, stack)
         store = stack.enter_context(home.open(only_reads=True))
-        runs = _LocalRuns.read(home, store, reporter)
+        runs = LocalRuns.read(home, store, reporter)
         refreshes = _read_refresh_times(store)
         for history in runs.histories(request.hsm, readings):
             if history.last:
@@ -162,7 +164,7 @@ def accept_findings(
     with ExitStack() as stack:
         readings = _read_kits(home, kit, stack)
         store = stack.enter_context(home.open(only_reads=True))
-        histories = _LocalRuns.read(home, store, SILENT).histories(hsm, readings)
+        histories = LocalRuns.read(home, store, SILENT).histories(hsm, readings)
         unrecorded = choose_findings(names, histories)
         acceptable = [history.acceptable_findings() for history in histories]
     rows = []
@@ -234,7 +236,7 @@ def _describe_unknown(readings: Sequence[KitReading], kit: Kit | None) -> tuple[
 
 
 @dataclass(frozen=True, slots=True)
-class _LocalRuns:
+class LocalRuns:
     """The checks and recoveries in this machine's journals.
 
     Attributes:
@@ -244,6 +246,7 @@ class _LocalRuns:
         replaced: HSM -> the production HSM that has replaced it, both in lower case.
         retirements: the key versions that runs have retired.
         load: returns what a check has recorded, by its SHA-256; None if it can't be read.
+        damaged: the routine runs that can't be read, each with the reason.
     """
 
     home: Home
@@ -254,9 +257,10 @@ class _LocalRuns:
     replaced: Mapping[str, str]
     load: Callable[[str], Protected | None]
     retirements: Sequence[Retirement]
+    damaged: Sequence[tuple[RunRow, str]]
 
     @classmethod
-    def read(cls, home: Home, store: JournalStore, reporter: Reporter) -> _LocalRuns:
+    def read(cls, home: Home, store: JournalStore, reporter: Reporter) -> LocalRuns:
         """Read the checks, recoveries and outcomes of runs from this machine's journals.
 
         A recovery to a new HSM adds a placeholder check for that HSM. The old HSM then counts as
@@ -269,7 +273,7 @@ class _LocalRuns:
                 return Protected.from_json(parse_strict(store.get_object(sha256).decode()))
             return None
 
-        checks = _read_checks(store)
+        checks, damaged = _read_checks(store)
         # Only the recoveries of a checked HSM count, and then those of its successors.
         recoveries = []
         followed_hsms = {(check.hsm.lower(), check.is_lab) for check in checks}
@@ -302,7 +306,9 @@ class _LocalRuns:
                 replaced[recovery.replaces] = successor.lower()
         predecessors: dict[str, str] = {recovery.run: recovery.replaces for recovery in recoveries}
         outcomes, retirements = _read_outcomes(store, reporter)
-        return cls(home, store, checks, outcomes, predecessors, replaced, load, retirements)
+        return cls(
+            home, store, checks, outcomes, predecessors, replaced, load, retirements, damaged
+        )
 
     def histories(self, only_hsm: str, readings: Sequence[KitReading]) -> list[HsmHistory]:
         """Return the history of each production HSM, sorted by name.
@@ -325,14 +331,26 @@ class _LocalRuns:
         return [history for hsm, history in sorted(histories.items()) if name in ("", hsm)]
 
     def _local_histories(self) -> dict[str, HsmHistory]:
-        """Return the history of each HSM according to this machine's runs alone.
+        """Return the history of each HSM according to this machine's runs alone."""
+        histories = dict[str, HsmHistory]()
+        deque(self._add_checks(histories), maxlen=0)
+        # A resource doesn't count as missing if the check of another HSM has found it since.
+        for history, other in permutations(histories.values(), 2):
+            history.resource_tracker.drop_moved_to(other.resource_tracker)
+        return histories
+
+    def replay(self) -> Iterator[HsmHistory]:
+        """Yield the history of an HSM after each check. Use it at once: the next one changes it."""
+        return self._add_checks({})
+
+    def _add_checks(self, histories: dict[str, HsmHistory]) -> Iterator[HsmHistory]:
+        """Add each check to the history of its HSM, and yield that.
 
         After a recovery, the new HSM's history continues to track the consumers of the old one.
         """
         accepted = read_acceptances(self.home.folder)
         now_ms = self.home.clock().now_ms()
         read_restores = cache(partial(read_local_restores, self.store))
-        histories = dict[str, HsmHistory]()
         for check in self.checks:
             hsm = check.hsm.lower()
             open_work = OpenWork(self.outcomes[check.is_lab], (), accepted)
@@ -349,10 +367,7 @@ class _LocalRuns:
             histories[hsm] = self._with_check(
                 replace(history, resource_tracker=tracker, work=open_work), check
             )
-        # A resource doesn't count as missing if the check of another HSM has found it since.
-        for history, other in permutations(histories.values(), 2):
-            history.resource_tracker.drop_moved_to(other.resource_tracker)
-        return histories
+            yield histories[hsm]
 
     def _kit_history(
         self, kit: Kit, hsm: str, local_checks: Sequence[ReadinessCheck]
@@ -440,20 +455,24 @@ def _read_outcomes(
     return outcomes, retirements
 
 
-def _read_checks(store: JournalStore) -> list[ReadinessCheck]:
-    """Return the readiness checks in this machine's journals.
+def _read_checks(store: JournalStore) -> tuple[list[ReadinessCheck], list[tuple[RunRow, str]]]:
+    """Return the readiness checks in this machine's journals, and the damaged routine runs.
 
     An HSM whose checks were all cancelled is left out, because its name was probably mistyped.
     """
     checks = []
+    damaged = []
     real_hsms = set()
     for row in store.runs():
-        with suppress(DrError):  # `_read_outcomes` reports a damaged run
+        try:
             if root_of(row.run) == row.run and is_check(store.first_record(row.run)):
                 checks.append(read_check(store.read(row.run)))
                 if row.status != RunStatus.CANCELLED:
                     real_hsms.add(checks[-1].hsm.lower())
-    return [check for check in checks if check.hsm.lower() in real_hsms]
+        except DrError as error:
+            if row.run_class == RunClass.ROUTINE:  # `_read_outcomes` reports any other
+                damaged.append((row, error.message))
+    return [check for check in checks if check.hsm.lower() in real_hsms], damaged
 
 
 def _read_refresh_times(store: JournalStore) -> dict[str, int]:
@@ -475,7 +494,7 @@ def _read_refresh_times(store: JournalStore) -> dict[str, int]:
     return began_ms
 
 
-def _write_inventory(runs: _LocalRuns, results: list[HsmReadiness], path: Path) -> None:
+def _write_inventory(runs: LocalRuns, results: list[HsmReadiness], path: Path) -> None:
     """Write the newest inventory that a local check took of the one HSM in `results`.
 
     Raises:

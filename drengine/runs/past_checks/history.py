@@ -8,11 +8,12 @@ A check's result has the findings that counted in `check.todo`, and what the che
 accepted or not, in `check.observed`. Readers assess the latter again with the present acceptances.
 Without `observed`, they use `todo`. `check.subjects` maps the message of something that can't be
 read to the data from which its id is made; without an entry, the id is made from the message.
-`check.about` has `CheckFinding.about` for each of `observed`.
+`check.about` has `CheckFinding.about` for each of `observed`. Beside `check`, `shown` has all the
+findings as the check showed them, for the report of a period.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
@@ -21,7 +22,6 @@ from drengine.common.errors import InputError
 from drengine.common.ids import RunId
 from drengine.common.shell import command
 from drengine.common.times import DAY_MS, HOUR_MS
-from drengine.engine.state.stored.trait_sentences import find_blocked_losses
 from drengine.engine.trust.signatures import Signer
 from drengine.estate.access.revocations import list_revoked
 from drengine.estate.backup_folders import CHANGED_BACKUP
@@ -60,6 +60,7 @@ from drengine.evidence.report.readiness import (
     placeholder_check,
     rename_advice,
 )
+from drengine.evidence.report.stored_check import parse_check
 from drengine.evidence.text import utc
 from drengine.kit.format.records import CHECKS
 from drengine.kit.format.signed import untrusted
@@ -95,6 +96,7 @@ from drengine.runs.past_checks.loss_findings import (
 )
 from drengine.runs.past_checks.lost_resources import ResourceTracker
 from drengine.runs.past_checks.returned_access import returned_access_findings
+lazy from drengine.evidence.period.check_results import list_shown
 
 RECOVERY_OPTION_RULE: Final = "if-"
 """The prefix of the rule of a finding about a recovery option, such as `if-purged`."""
@@ -107,7 +109,7 @@ UNBACKED_RULE: Final = "unbacked-keys-"
 
 CHECK_EVERY_MS: Final = 26 * HOUR_MS
 YEAR_MS: Final = 365 * DAY_MS
-_FIRST_REHEARSAL_MS: Final = 90 * DAY_MS
+FIRST_REHEARSAL_MS: Final = 90 * DAY_MS
 _SEE_TASKS: Final = "See the manual tasks with 'drengine actions list'."
 
 
@@ -126,6 +128,7 @@ class HsmHistory:
         retirements: those of this machine's runs. With a kit, only the kit's count.
         switches: the open partial switches to carry to a new kit.
         restores: what runs have shown about the stored backups, also of other HSMs.
+        first_rehearsal_ms: when the first rehearsal is due without `kit`; 0 for at once.
     """
 
     hsm: str
@@ -138,6 +141,7 @@ class HsmHistory:
     retirements: Sequence[Retirement] = ()
     switches: Sequence[HsmSuccession] = ()
     restores: RestoreHistory = field(default_factory=RestoreHistory)
+    first_rehearsal_ms: int = 0
 
     @classmethod
     def read(cls, kit: Kit, hsm: str) -> HsmHistory:
@@ -543,7 +547,9 @@ class HsmHistory:
         """Return when the next rehearsal is due. A new kit has 90 days for its first."""
         if self._rehearsed_ms:
             return self._rehearsed_ms + every_ms
-        return self.kit.chain[0].at_ms + _FIRST_REHEARSAL_MS if self.kit else self.checks[0].at_ms
+        if self.kit:
+            return self.kit.chain[0].at_ms + FIRST_REHEARSAL_MS
+        return self.first_rehearsal_ms or self.checks[0].at_ms
 
     def _rehearsal_findings(self, last: ReadinessCheck, every_ms: int) -> list[CheckFinding]:
         """Return the finding that a rehearsal is overdue or due soon, if it is."""
@@ -583,9 +589,11 @@ class HsmHistory:
             needed_hsms: the left-over HSMs that must not be deleted now, each with the reason.
         """
         last = as_stored(self.checks[-1])
-        check = {**last, "observed": last["todo"]}  # without it, `_parse_check` filters `todo`
+        check = {**last, "observed": last["todo"]}  # without it, `parse_check` filters `todo`
         check["about"] = [todo.about for todo in self.checks[-1].todo]
-        result = {"check": check, "followed": self.resource_tracker.to_json()}
+        result: dict[str, Any] = {"check": check, "followed": self.resource_tracker.to_json()}
+        if kit is self.kit:  # a result that is carried to a new kit is no new check
+            result["shown"] = [asdict(finding) for finding in list_shown(self.assess())]
         body: dict[str, Any] = {
             "result": kit.put_object(canonical(result)),
             "journal": kit.put_object(journal) if journal else "",
@@ -627,47 +635,9 @@ def _read_results(kit: Kit) -> Iterator[tuple[ReadinessCheck, ResourceTracker]]:
                 data = kit.get_object(record.body["result"])
                 if data is not None:
                     doc = parse_strict(data.decode())
-                    yield _parse_check(doc["check"]), ResourceTracker.from_json(doc["followed"])
+                    yield parse_check(doc["check"]), ResourceTracker.from_json(doc["followed"])
         except ValueError as error:
             kit.skip(record.name, str(error))
-
-
-def _parse_check(doc: Any) -> ReadinessCheck:
-    """Return the check in a stored result, with only the findings that the check itself made."""
-    # An earlier release has stored the findings that `assess` adds among those of the check.
-    added_rules = ("lost-", "copy", "incident", "drill", "unsigned-journal", PROTECTION)
-    own_findings = [todo for todo in doc["todo"] if not todo["rule"].startswith(added_rules)]
-    observed = [CheckFinding(**todo) for todo in doc.get("observed", own_findings)]
-    for index, about in enumerate(doc.get("about", ())):
-        observed[index] = replace(observed[index], about=str(about))
-    gap_docs = doc["gaps"]
-    open_gap_docs = doc.get("open_gaps")
-    return ReadinessCheck(
-        run=str(doc["run"]),
-        hsm=str(doc["hsm"]),
-        is_lab=doc["is_lab"],
-        at_ms=int(doc["at_ms"]),
-        todo=tuple(observed),
-        inventory=str(doc["inventory"]),
-        fine=tuple(doc["fine"]),
-        known=tuple(doc["known"]),
-        ended_ms=int(doc["ended_ms"]),
-        gaps=_parse_optional_list(gap_docs, lambda gap: CheckFinding(**gap)),
-        has_unknowns=bool(doc.get("has_unknowns")),
-        open_gaps=_parse_optional_list(open_gap_docs, Gap.from_json),
-        subjects=dict(doc.get("subjects", {})),
-        advice=tuple(doc.get("advice", ())),
-        recommendations=tuple(Recommendation(**row) for row in doc.get("recommendations", ())),
-        forecasts=tuple(doc.get("forecasts", ())),
-        exceptions=str(doc.get("exceptions", "")),
-        blocked_after=tuple(
-            doc.get("blocked_after") or find_blocked_losses(str(doc.get("exceptions")))
-        ),
-    )
-
-
-def _parse_optional_list[T](docs: Any, parse: Callable[[Any], T]) -> tuple[T, ...] | None:
-    return None if docs is None else tuple(map(parse, docs))
 
 
 def choose_findings(names: Sequence[str], histories: Sequence[HsmHistory]) -> list[Acceptable]:

@@ -16,12 +16,13 @@ from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import ProtectionFacts, Verdict
 from drengine.evidence.controls import all_controls, supports_of
+from drengine.evidence.controls.coverage import coverage_of
 from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.corrective_actions_store import STATED_START
 from drengine.evidence.event.identity import Event, EventRole, EventRun
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.facts.corrective_actions import follow_up_of
-from drengine.evidence.report.compare import CANCELLED_EARLY, coverage_of, difference, trend_of
+from drengine.evidence.report.compare import CANCELLED_EARLY, difference, trend_of
 from drengine.evidence.report.deviations import happenings_of
 from drengine.runbook.types.runbook import RunClass
 
