@@ -1,18 +1,23 @@
 """Verify a sealed evidence bundle with Python's standard library and openssl, nothing else.
 
     python3 verify.py BUNDLE TRUST [EARLIER ...] [--unsigned-decisions]
+    python3 verify.py key trust TRUST NAME --public FILE [--sealer]
 
-BUNDLE is a package (FILE.zip, or the folder that it was unpacked to), a folder with manifest.json,
-or a folder with disclosure.json, which has only some records of a sealed run.
+BUNDLE is the package of an event or a period (FILE.zip, or the folder that it was unpacked to), a
+folder with manifest.json, or a folder with disclosure.json, which has only some records of a run.
 TRUST is your own folder of keys (trust.json). Keys in the bundle are never used.
 EARLIER are bundles that you got before; the chain of bundles is then checked, too.
 --unsigned-decisions accepts unsigned approvals, although your trust folder lists an approver.
+
+`key trust` adds a person's public key to TRUST, and prints the key's id. Use it for a manager who
+signs off, and with --sealer for someone who signs packages. It creates TRUST if needed.
 
 Prints every failure. Exits with 0 if there is none, with 9 if there is one, and with 3 if the trust
 folder can't be read. This is one file that imports nothing from drengine, so that you can review
 it. It doesn't recompute the state of each step or the result; `drengine verify` does that, too.
 """
 
+import argparse
 import base64
 import datetime
 import difflib
@@ -2059,6 +2064,10 @@ IGNORED = re.compile(
     r"(?<![^/])(?:__MACOSX/|\.DS_Store\Z|Thumbs\.db\Z)|(?<=[^/])[:\uf03a]Zone\.Identifier\Z"
 )
 ENVELOPE = re.compile(r"signatures/(attestation|reviews/[0-9a-f]{16})\.dsse\.json")
+CHECK = re.compile(r"checks/[^/]+\.json")
+KIT_RECORD = "application/vnd.drengine.kit-record.v1+json"
+NOT_VOUCHED_FOR = re.compile(r"not trusted|trust folder|revoked|no longer valid|not valid yet")
+ALTERED = re.compile(r"^(SHA256SUMS|manifest\.json|openssl/)|does not verify|the digest")
 SPECIAL_ON_WINDOWS = re.compile(r"(?i)(^|/)(con|prn|aux|nul|com\d|lpt\d)([./]|$)|\.(/|$)")
 
 
@@ -2186,13 +2195,9 @@ def check_package(path, temporary, trust, earlier):
     statement, signatures = check_package_files(folder, entry_names, trust)
     if failures:
         return None
-    sums = {
-        name: digest for name, digest in statement["files"].items() if name.endswith("/SHA256SUMS")
-    }
-    require(
-        sums == {f"{row['folder']}/SHA256SUMS": row["sums_sha256"] for row in statement["runs"]},
-        "its list of runs differs from its bundles",
-    )
+    if statement["format"] == "drengine/period-package/v1":
+        return check_period(folder, statement, signatures, trust)
+    require_listed(statement, statement["runs"])
     main_run, signed_ms, predicates = statement["runs"][0]["run"], millis(statement["issued"]), {}
     for row in statement["runs"]:
         notes.append(f"---- {row['folder']}")
@@ -2208,6 +2213,90 @@ def check_package(path, temporary, trust, earlier):
         if row["name"] == "shortfalls":
             return with_shortfalls(predicate, row["value"])
     return predicate
+
+
+def require_listed(statement, rows):
+    sums = {
+        name: digest for name, digest in statement["files"].items() if name.endswith("/SHA256SUMS")
+    }
+    require(
+        sums == {f"{row['folder']}/SHA256SUMS": row["sums_sha256"] for row in rows},
+        "its list of runs differs from its bundles",
+    )
+
+
+def check_period(folder, statement, signatures, trust):
+    """Check the bundles and the daily checks of a period; return what its statement says."""
+    rows = [row for event in statement["events"] for row in event["evidence"]]
+    require_listed(statement, rows)
+    signed_ms, doubted = millis(statement["issued"]), set(statement["without_evidence"])
+    notes.extend(f"NOT VERIFIED  {event}: its evidence isn't in the package" for event in doubted)
+    for event in statement["events"]:
+        for row in event["evidence"]:
+            doubt, newest = check_run_of_period(folder, row, trust)
+            signed_ms = max(signed_ms, newest)
+            if doubt:
+                doubted.add(event["event"]["id"])
+                notes.append(f"NOT VERIFIED  {row['folder']}: {doubt}")
+    step("checks", lambda: check_daily_checks(folder, statement, trust))
+    sealed_in_time(signatures, trust.sealers, signed_ms, ())
+    notes.append("not checked: the figures, and that no event, run or daily check is missing")
+    count = len(statement["events"]) + len(statement["without_evidence"])
+    return {"period": statement["period"], "events": count, "doubted": len(doubted)}
+
+
+def check_run_of_period(folder, row, trust):
+    """Return why only the package's signer vouches for a run, and its newest record's time.
+
+    People leave, and keys are revoked. That is a doubt about their runs, and fails no others.
+    """
+    if not row["is_sealed"]:
+        return "it isn't sealed", 0
+    first_failure, first_note = len(failures), len(notes)
+    predicate, newest = check_bundle(folder / row["folder"], trust, ())
+    found = failures[first_failure:]
+    del failures[first_failure:], notes[first_note:]
+    if predicate and predicate["run"] != row["run"]:
+        fail(row["folder"], f"has run {predicate['run']}, not {row['run']}")
+    doubts = list(filter(NOT_VOUCHED_FOR.search, found))
+    if doubts and not any(map(ALTERED.search, found)):
+        return doubts[0], newest
+    failures.extend(f"{row['folder']}: {line}" for line in found)
+    return "", newest
+
+
+def read_check_signers(trust):
+    """Return key id -> key, for the daily job and the operators, including earlier ones."""
+    keys, file = {}, trust.folder / "check-signers.json"
+    for row in parse(trusted(file.read_bytes()))["signers"] if file.is_file() else ():
+        limits = {name: limit(row[name]) for name in LIMITS if row.get(name) is not None}
+        public = row["public"].encode()
+        keys[key_id(row["kind"], public)] = {"kind": row["kind"], "public": public, **limits}
+    return {**{keyid: key for keyid, (_, key) in trust.owner.items()}, **keys}
+
+
+def check_daily_checks(folder, statement, trust):
+    """Check the signature of each daily check, and that its result is the signed one."""
+    keys, digests = read_check_signers(trust), statement["files"]
+    names = sorted(filter(CHECK.fullmatch, digests))
+    unknown = 0
+    for name in names:
+        envelope = parse(read_file({name: folder / name}, name, MAX_ENVELOPE))
+        require(envelope["payloadType"] == KIT_RECORD, f"{name} is not a record of the kit")
+        payload, kind = base64.b64decode(envelope["payload"], validate=True), KIT_RECORD.encode()
+        pae = b"DSSEv1 %d %s %d %s" % (len(kind), kind, len(payload), payload)
+        (signature,), record = envelope["signatures"], parse(payload)
+        key, result = keys.get(signature["keyid"]), record["body"]["result"]
+        if digests.get(f"checks/results/{result}", result) != result:
+            fail(name, "names another result than the package has")
+        if key and not verifies(
+            key["kind"], key["public"], base64.b64decode(signature["sig"]), pae
+        ):
+            fail(name, "its signature does not verify")
+        unknown += not key or bool(out_of_time(key, record["at_ms"]))
+    notes.append(f"{len(names) - unknown} daily check(s) are signed with a trusted key")
+    if unknown:
+        notes.append(f"NOT VERIFIED  {unknown} daily check(s): the trust folder lacks a valid key")
 
 
 def with_shortfalls(predicate, shortfalls):
@@ -2273,20 +2362,85 @@ def verdict(bundle, predicate):
     if failures:
         tell(f"{bundle} does not verify: {len(failures)} failure(s)")
         return 9
+    if "period" in predicate:
+        events = f"{predicate['events']} event(s), {predicate['doubted']} of them NOT VERIFIED"
+        tell(f"OK  PERIOD {predicate['period']}: {events} (no figure is recomputed here)")
+        return 0
     lab = " in a LAB" if predicate["lab"] else ""
     said = f"{predicate['class'].upper()}{lab} {predicate['run']}: {predicate['verdict']}"
     tell(f"OK  {said} (the signer's result; not recomputed here)")
     return 0
 
 
+def add_key(folder, name, file, is_sealer):
+    """Add a key to a trust folder, as `drengine key trust` does, and return the key's id."""
+    require(re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}", name), f"{name!r} is not a name")
+    public = trusted(file.read_bytes())
+    kind = "ssh" if public.startswith((b"ssh-", b"ecdsa-", b"sk-")) else "p256"
+    if b"-----BEGIN CERTIFICATE" in public:
+        kind = "cms"
+    require(b"PRIVATE KEY" not in public, f"{file} is a private key; ask for the public one")
+    if kind == "p256":
+        described = run(["openssl", "pkey", "-pubin", "-noout", "-text"], public).stdout
+        require(b"prime256v1" in described, f"{file} is not a P-256 public key")
+    require(kind == "p256" or not is_sealer, "a package is signed with a P-256 key only")
+    keyid, listing = key_id(kind, public), folder / "trust.json"
+    doc = {"schema": "drengine/trust/v1"}
+    if listing.exists():
+        known, doc = Trust(folder), parse(trusted(listing.read_bytes()))
+        owner = known.owner[keyid][0]["name"] if keyid in known.owner else None
+        require(owner in (None, name), f"this key already belongs to {owner}")
+        if keyid in (known.sealers if is_sealer else known.owner):
+            return keyid  # a second entry would undo a revocation
+    if is_sealer:
+        keys = doc.setdefault("sealers", [])
+    else:
+        people = doc.setdefault("people", [])
+        person = next((each for each in people if each["name"].lower() == name.lower()), None)
+        if person is None:
+            people.append(person := {"name": name, "roles": [], "keys": []})
+        require(person["name"] == name, f"the folder writes this name as {person['name']}")
+        keys = person["keys"]
+    keys.append({"kind": kind, "file": f"key-{keyid[:32]}.pub"})
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / keys[-1]["file"]).write_bytes(public)
+    draft = folder / "trust.json.new"
+    draft.write_text(json.dumps(doc, indent=2) + "\n", "utf-8")
+    draft.replace(listing)
+    return keyid
+
+
+def trust_key(arguments):
+    parser = argparse.ArgumentParser(prog="verify.py key trust")
+    parser.add_argument("folder", metavar="TRUST", type=Path, help="your trust folder")
+    parser.add_argument("name", metavar="NAME", help="the name under which the person signs")
+    parser.add_argument("--public", metavar="FILE", type=Path, required=True, help="the public key")
+    parser.add_argument("--sealer", action="store_true", help="the key signs packages and bundles")
+    given = parser.parse_args(arguments)
+    folder = find_trust(given.folder)
+    try:
+        keyid = add_key(folder, given.name, given.public, given.sealer)
+    except ODD as error:
+        tell(f"The key wasn't added to {folder}: {error}")
+        return 3
+    tell(f"{folder} lists this key of {given.name}. Compare its id with them by telephone:")
+    tell(keyid)
+    return 0
+
+
+def find_trust(folder):
+    is_export = not (folder / "trust.json").exists() and (folder / "trust").is_dir()
+    return folder / "trust" if is_export else folder  # as 'drengine people --export' writes it
+
+
 def begin(arguments):
+    if arguments[:2] == ["key", "trust"]:
+        return trust_key(arguments[2:])
     places = [Path(each) for each in arguments if not each.startswith("--")]
     if len(places) < 2 or {each for each in arguments if each.startswith("--")} - OPTIONS:
-        usage = "usage: verify.py BUNDLE TRUST [EARLIER ...] [--unsigned-decisions]"
-        print(usage, file=sys.stderr)
+        print(USAGE, file=sys.stderr)
         return 2
-    if not (places[1] / "trust.json").exists() and (places[1] / "trust").is_dir():
-        places[1] /= "trust"  # as 'drengine people --export' writes it
+    places[1] = find_trust(places[1])
     if not (places[1] / "trust.json").is_file():
         sys.exit(f"{visible(places[1])} is no trust folder: there is no trust.json in it")
     try:
@@ -2303,6 +2457,8 @@ def begin(arguments):
     return main(places[0], trust, places[2:])
 
 
+USAGE = """usage: verify.py BUNDLE TRUST [EARLIER ...] [--unsigned-decisions]
+       verify.py key trust TRUST NAME --public FILE [--sealer]"""
 OPTIONS = {"--trust", "--unsigned-decisions"}
 
 if __name__ == "__main__":

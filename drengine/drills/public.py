@@ -80,7 +80,7 @@ class PackageVerification:
 
     Attributes:
         problems: what is wrong with the package, in sentences.
-        verdict: the sealed verdict of its main run, such as `recovered`.
+        verdict: the sealed verdict of its main run, such as `recovered`; None for a period.
         shortfalls: why a drill has failed, whatever that verdict is.
         is_lab: whether one of its runs was in a lab, which proves nothing about Azure.
         runs: the ids of its runs, the main run first.
@@ -165,6 +165,10 @@ def verify_package(package: str | Path, *, trust: str | Path) -> PackageVerifica
     check = packages.verify_package(Path(package), lambda _: Path(trust))
     if check.problems:
         return PackageVerification(problems=tuple(str(problem) for problem in check.problems))
+    if not isinstance(check, packages.PackageCheck):  # a period has no main run
+        rows = [*check.report.events, *check.report.continued]
+        run_ids = tuple(run for row in rows for run in row.runs)
+        return PackageVerification((), is_lab=any(row.is_lab for row in rows), runs=run_ids)
     runs = [report.facts for report in check.runs.values() if report.facts]
     return PackageVerification(
         problems=(),

@@ -9,6 +9,7 @@ from drengine.common.text import format_count, format_duration, one_line, shorte
 from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.bundle.compare_facts import is_this_build
+from drengine.evidence.bundle.package import SignedPackage
 from drengine.evidence.bundle.reviews import CheckedReview
 from drengine.evidence.bundle.seal import MISSING
 from drengine.evidence.event.read_back import recovers
@@ -22,8 +23,29 @@ from drengine.runs.status.board import HEALTH_SYMBOLS
 _MOST_PROBLEMS: Final = 4
 
 
-def describe_package(path: Path, check: PackageCheck, names_from: str) -> Iterator[str]:
-    """Yield whether a package is intact, who signed, its result, and what wasn't checked."""
+def describe_signature(path: Path, signed: SignedPackage, names_from: str) -> Iterator[str]:
+    """Yield that a package without problems is intact, and who signed it."""
+    ignored = f" Ignored: {', '.join(signed.ignored)}" if signed.ignored else ""
+    yield f"✓ {path} is intact, including the record.{ignored}"
+    signer = signed.signer or f"key {signed.keyid[:16]}"
+    yield f"✓ Signed by {signer} on {signed.statement['issued'][:10]}, trusted by {names_from}."
+
+
+def describe_sign_offs(sign_offs: Sequence[CheckedReview]) -> Iterator[str]:
+    """Yield the trusted sign-offs, or that there is none, and then the others."""
+    trusted = [_describe_sign_off(checked) for checked in sign_offs if not checked.why]
+    untrusted = [_describe_sign_off(checked) for checked in sign_offs if checked.why]
+    yield (
+        f"✓ Sign-off by {join_names(trusted)}"
+        if trusted
+        else "· The package has no trusted sign-off."
+    )
+    if untrusted:
+        yield f"⚠ NOT TRUSTED: sign-off by {join_names(untrusted)}"
+
+
+def describe_result(path: Path, check: PackageCheck) -> Iterator[str]:
+    """Yield a package's problems, or else its event's result and what wasn't checked."""
     if check.result is None:
         count = format_count(len(check.problems), "problem")
         yield f"✗ {path} doesn't verify: {count} (-o json lists all). Do not rely on it."
@@ -32,19 +54,6 @@ def describe_package(path: Path, check: PackageCheck, names_from: str) -> Iterat
         )
         return
     facts, judgement, objectives = check.result
-    ignored = f" Ignored: {', '.join(check.ignored)}" if check.ignored else ""
-    yield f"✓ {path} is intact, including the record.{ignored}"
-    signer = check.signer or f"key {check.keyid[:16]}"
-    yield f"✓ Signed by {signer} on {check.statement['issued'][:10]}, trusted by {names_from}."
-    trusted = [_describe_sign_off(checked) for checked in check.sign_offs if not checked.why]
-    untrusted = [_describe_sign_off(checked) for checked in check.sign_offs if checked.why]
-    yield (
-        f"✓ Sign-off by {join_names(trusted)}"
-        if trusted
-        else "· The package has no trusted sign-off."
-    )
-    if untrusted:
-        yield f"⚠ NOT TRUSTED: sign-off by {join_names(untrusted)}"
     banner = output.banner(facts.class_label, lab=facts.is_lab)
     symbol = choose_symbol(facts, judgement, check.shortfalls)
     yield f"{symbol} {banner} {facts.run}, recomputed: {judgement.headline}"

@@ -19,8 +19,14 @@ from drengine.kit.options import KitOptions
 lazy from drengine.azure.ports import AuthKind
 lazy from drengine.cli.evidence.package_screen import (
     choose_symbol,
-    describe_package,
+    describe_result,
+    describe_sign_offs,
+    describe_signature,
     list_unchecked,
+)
+lazy from drengine.cli.evidence.verify_period_screen import (
+    describe_period_result,
+    list_period_unchecked,
 )
 lazy from drengine.evidence.bundle.incident import is_incident_folder
 lazy from drengine.evidence.bundle.package_archive import is_package
@@ -31,6 +37,8 @@ lazy from drengine.evidence.event.result import Judgement
 lazy from drengine.evidence.facts.corrective_actions import describe_shortfalls
 lazy from drengine.evidence.facts.types import EvidenceFacts
 lazy from drengine.evidence.operations.package import PackageCheck, verify_package
+lazy from drengine.evidence.operations.period_package import PeriodCheck
+lazy from drengine.evidence.operations.verified_page import write_verified_page
 lazy from drengine.evidence.operations.verify import (
     IncidentCheck,
     break_glass_uses,
@@ -75,7 +83,8 @@ def verify_command(
 ) -> int:
     """Verify a package or a FOLDER of evidence: journals, checksums and verdict.
 
-    For a package (FILE.zip), it also verifies the record and the sign-offs.
+    For the package of an event or a period (FILE.zip), it also verifies the record and the
+    sign-offs. If there is a sign-off, it writes a page that shows it beside the package.
 
     For a sealed bundle it also verifies the seal, the approvers' signatures and the time
     stamps, using only the keys in --trust or, without it, in the kit. For the folder of an
@@ -159,18 +168,44 @@ _PAGE_NOT_SEALED: Final = (
 )
 
 
-def _print_package(path: Path, check: PackageCheck, names_from: str, output_format: str) -> int:
-    """Print the result of verifying a package, and return the exit code."""
+def _print_package(
+    path: Path, check: PackageCheck | PeriodCheck, names_from: str, output_format: str
+) -> int:
+    """Print the result of verifying a package, write its page, and return the exit code."""
     exit_code = VerificationError.exit_code if check.problems else 0
+    if isinstance(check, PeriodCheck):
+        lines, document = [*describe_period_result(check)], _period_json(path, check)
+    else:
+        runs = [_run_json(folder, report, names_from) for folder, report in check.runs.items()]
+        lines = [*describe_result(path, check)]
+        document = _incident_json(path, check, runs, list_unchecked(check))
+    page = None
+    if signed := check.signed:
+        signature = [*describe_signature(path, signed, names_from)]
+        result, lines = lines, [*signature, *describe_sign_offs(signed.sign_offs), *lines]
+        if signed.sign_offs:
+            page = write_verified_page(Home.from_environment(), path, signed, signature, result)
+            lines.append(f"Page with the sign-off: {page or 'none, because no folder is writable'}")
     if output_format != "json":
-        output.say_wrapped(describe_package(path, check, names_from))
+        output.say_wrapped(lines)
         return exit_code
-    runs = [_run_json(folder, report, names_from) for folder, report in check.runs.items()]
-    document = _incident_json(path, check, runs, list_unchecked(check))
-    output.emit(
-        "drengine/verification/v1", {**document, "package": check.to_json(), "exit_code": exit_code}
-    )
+    document |= {"package": check.to_json(), "page": str(page) if page else None}
+    output.emit("drengine/verification/v1", {**document, "exit_code": exit_code})
     return exit_code
+
+
+def _period_json(path: Path, check: PeriodCheck) -> dict[str, Any]:
+    """Return the keys that each verification has. A period has no verdict or checksum file."""
+    return {
+        "folder": str(path),
+        "problems": [],
+        "notes": list_period_unchecked(check),
+        "verdict": None,
+        "losses": check.notes.losses,
+        "break_glass": check.notes.break_glass,
+        "sums_sha256": "",
+        "unsealed": check.notes.unsealed,
+    }
 
 
 def _print_incident(folder: Path, check: IncidentCheck) -> None:

@@ -1,20 +1,35 @@
 """Sign the statement of an auditor's package, and compare a package with its statement."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Event
 from typing import Any, Final, NamedTuple
 
 from drengine.common.canonical_json import Json, canonical, parse_line, sha256_hex
+from drengine.common.files import read_bounded
+from drengine.common.installation import template_folder
+from drengine.common.times import utc_ms
 from drengine.engine.journal.verify import Problem
-from drengine.engine.trust.check_approval import why_not_sealed
+from drengine.engine.trust.check_approval import why_not_sealed, why_revoked
 from drengine.engine.trust.dsse import read_envelope
 from drengine.engine.trust.signatures import Signer, sign_envelope
 from drengine.engine.trust.trust_folder import Trust
-from drengine.evidence.bundle.layout import ATTESTATION, MANIFEST, in_toto
-from drengine.evidence.bundle.package_archive import MAX_LIST_BYTES, SIGNATURES, STATEMENT
-from drengine.evidence.bundle.verify_folder import file_sha256
+from drengine.evidence.bundle.folder import write_files
+from drengine.evidence.bundle.incident import RunEvidence
+from drengine.evidence.bundle.layout import ATTESTATION, MANIFEST, MAX_DOCUMENT_BYTES, SUMS, in_toto
+from drengine.evidence.bundle.package_archive import (
+    MAX_LIST_BYTES,
+    SIGNATURES,
+    STATEMENT,
+    OpenPackage,
+    write_archive,
+)
+from drengine.evidence.bundle.reviews import CheckedReview, check_reviews
+from drengine.evidence.bundle.seal import VERIFIER
+from drengine.evidence.bundle.verify_folder import FolderCheck, file_sha256
 from drengine.evidence.event.result import Judgement, judge_incident, judge_run, list_geo_restores
 from drengine.evidence.event.stored.earlier_figures import count_as_before
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
@@ -22,9 +37,47 @@ from drengine.evidence.report.incident_timeline import summarize_incident
 from drengine.evidence.report.run_paragraph import objectives_of
 
 FORMAT: Final = "drengine/package/v1"
+RECORD: Final = "record.html"
 SIGNATURE: Final = f"{SIGNATURES}/{ATTESTATION}"
 _ENVELOPE: Final = re.compile(r"signatures/(attestation|reviews/[0-9a-f]{16})\.dsse\.json")
 _MAX_ENVELOPES_BYTES: Final = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class SignedPackage:
+    """A package of an event or a period, whose files are those that a trusted key has signed.
+
+    Attributes:
+        sha256: the statement's digest, which each sign-off names.
+        signer: the person who has the key `keyid`; empty if the trust folder doesn't say.
+        record: the content of `record.html`.
+    """
+
+    statement: Mapping[str, Any]
+    sha256: str
+    keyid: str
+    signer: str
+    sign_offs: Sequence[CheckedReview]
+    ignored: Sequence[str]
+    record: str
+
+    def require_valid_key(self, trust: Trust, newest_ms: int) -> None:
+        """Raise `ValueError` if the key is revoked, or had expired by the newest signed record."""
+        (key,) = (key for key in trust.sealers if key.keyid == self.keyid)
+        signed_ms = max(utc_ms(self.statement["issued"]), newest_ms)
+        if why := why_revoked(key, ()) or key.why_invalid(signed_ms):
+            raise ValueError(why)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return who has signed what, and the sign-offs."""
+        return {
+            "issued": self.statement["issued"],
+            "figures": self.statement["figures"],
+            "key": self.keyid,
+            "signer": self.signer or None,
+            "sign_offs": [checked.to_json() for checked in self.sign_offs],
+            "ignored": list(self.ignored),
+        }
 
 
 class ComputedResult(NamedTuple):
@@ -66,6 +119,28 @@ def compute_result(runs: Sequence[EvidenceFacts], *, is_incident: bool) -> Compu
     return ComputedResult(runs[0], judgement, (summarize_incident(runs).rto, runs[0].rpo))
 
 
+def write_signed_archive(
+    out: Path,
+    files: Mapping[str, Path],
+    pages: Mapping[str, bytes],
+    claims: Mapping[str, object],
+    signer: Signer,
+) -> None:
+    """Write a package of these files and pages, with `verify.py` and the signed statement."""
+    with TemporaryDirectory(prefix="drengine-package-") as drafts:
+        listed = {**files, VERIFIER: template_folder() / VERIFIER}
+        listed |= _write_drafts(Path(drafts, "pages"), pages)
+        listed |= _write_drafts(Path(drafts, "statement"), sign_statement(listed, claims, signer))
+        # Whoever lists the archive sees the record first.
+        names = sorted(listed, key=lambda name: ("/" in name, not name.startswith("record."), name))
+        write_archive(out, {name: listed[name] for name in names})
+
+
+def _write_drafts(folder: Path, contents: Mapping[str, bytes]) -> dict[str, Path]:
+    write_files(folder, contents)
+    return {name: folder / name for name in contents}
+
+
 def sign_statement(
     files: Mapping[str, Path], claims: Mapping[str, object], signer: Signer
 ) -> dict[str, bytes]:
@@ -97,6 +172,39 @@ def read_statement(files: Mapping[str, Path], trust: Trust | None) -> tuple[Any,
     if why or envelope.payload != _build_payload(statement):
         raise ValueError(why or f"{STATEMENT} is not the statement that was signed")
     return parse_line(statement), envelope.signatures[0].keyid
+
+
+def check_signatures(package: OpenPackage, trust: Trust) -> SignedPackage | list[Problem]:
+    """Check the signatures and each file's digest. No other file may be parsed before this.
+
+    Raises:
+        ValueError: see `read_statement`.
+    """
+    folder, files, ignored = package
+    statement, keyid = read_statement(files, trust)
+    signatures = FolderCheck(folder / SIGNATURES)
+    signatures.list_files()
+    sign_offs = check_reviews(signatures, trust.register, statement)
+    names = {person.name for person in trust.register.people}
+    for checked in sign_offs:
+        if checked.review.by in names and not trust.register.owner_of(checked.keyid):
+            signatures.problem(
+                checked.file, f"isn't signed with a trusted key of {checked.review.by}"
+            )
+    if problems := [*compare_files(files, statement["files"]), *signatures.problems]:
+        return problems
+    owner = trust.register.owner_of(keyid)
+    signer = owner[0].name if owner else ""
+    record = read_bounded(files[RECORD], MAX_DOCUMENT_BYTES).decode()
+    sha256 = signatures.digest(MANIFEST)
+    return SignedPackage(statement, sha256, keyid, signer, sign_offs, ignored, record)
+
+
+def require_listed_evidence(files: Mapping[str, Path], listed: Iterable[RunEvidence]) -> None:
+    """Raise `ValueError` unless a package has exactly the evidence that its statement lists."""
+    present = {name for name in files if name.endswith(f"/{SUMS}")}
+    if {f"{row.folder}/{SUMS}" for row in listed} != present:
+        raise ValueError("its list of runs differs from its bundles")
 
 
 def compare_files(files: Mapping[str, Path], digests: Mapping[str, str]) -> Iterator[Problem]:

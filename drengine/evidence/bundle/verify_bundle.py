@@ -124,21 +124,21 @@ def verify_bundle(
     return _verify(path, trust, others, takes_unsigned=takes_unsigned, has_trust_folder=True)
 
 
-def internal_problems(path: Path) -> tuple[Problem, ...]:
-    """Return the problems of a bundle that can be found without a trust folder.
+def verify_without_trust(path: Path) -> BundleReport:
+    """Verify as much of a bundle as can be verified without a trust folder.
 
     Decisions are checked against the register in the bundle. The sealing key is not checked,
     since nothing in a bundle can show whose it is.
     """
     if path.is_symlink() or not path.is_dir():
-        return (Problem(str(path), "is not a folder of evidence"),)
+        return BundleReport((Problem(str(path), "is not a folder of evidence"),), (), None)
     try:
         doc = parse_json(read_bounded(path / APPROVERS, MAX_DOCUMENT_BYTES))
         register = ApproverRegister.from_json(doc)
     except (OSError, *MALFORMED_INPUT_ERRORS):
         register = ApproverRegister(())  # `_verify` reports a missing or damaged register
     trust = Trust(register, (), None, path)
-    return _verify(path, trust, (), takes_unsigned=True, has_trust_folder=False).problems
+    return _verify(path, trust, (), takes_unsigned=True, has_trust_folder=False)
 
 
 def _verify(

@@ -22,7 +22,7 @@ from drengine.common.errors import (
 from drengine.common.shell import command
 from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.layout import MANIFEST, SUMS, is_outside_seal, read_sums
-from drengine.evidence.bundle.verify_bundle import internal_problems, verify_bundle
+from drengine.evidence.bundle.verify_bundle import verify_bundle, verify_without_trust
 from drengine.evidence.bundle.verify_folder import FolderCheck
 from drengine.host.azure_session import open_azure_session
 from drengine.host.home import Home
@@ -114,7 +114,7 @@ def _verify(bundle: Path, trust: Path | None) -> None:
         VerificationError: names the first problem and counts the others.
     """
     if trust is None:
-        problems = internal_problems(bundle)
+        problems = verify_without_trust(bundle).problems
         verify_command = command(t"drengine verify {bundle} --trust FOLDER")
     else:
         problems = verify_bundle(bundle, read_trust(trust)).problems

@@ -4,35 +4,41 @@ import html
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from drengine.common.errors import VerificationError
-from drengine.common.files import read_bounded
+from drengine.common.errors import UsageError, VerificationError
 from drengine.common.text import format_duration
-from drengine.common.times import utc_ms
 from drengine.engine.journal.verify import Problem
-from drengine.engine.trust.check_approval import why_revoked
 from drengine.engine.trust.signatures import Signer
 from drengine.engine.trust.trust_folder import Trust
 from drengine.evidence.bundle.compare_facts import is_this_build
 from drengine.evidence.bundle.incident import RunEvidence, run_problems
-from drengine.evidence.bundle.layout import MAX_DOCUMENT_BYTES, SUMS
 from drengine.evidence.bundle.package import (
+    RECORD,
     ComputedResult,
+    SignedPackage,
+    check_signatures,
     compare_files,
     compute_result,
     read_statement,
+    require_listed_evidence,
 )
-from drengine.evidence.bundle.package_archive import SIGNATURES, open_package, write_archive
-from drengine.evidence.bundle.reviews import CheckedReview, check_reviews
+from drengine.evidence.bundle.package_archive import (
+    SIGNATURES,
+    OpenPackage,
+    open_package,
+    write_archive,
+)
+from drengine.evidence.bundle.period_package import PERIOD_FORMAT
 from drengine.evidence.bundle.verify_bundle import verify_bundle
-from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS, FolderCheck
+from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS
 from drengine.evidence.corrective_actions_store import DRILL_SHORTFALLS
 from drengine.evidence.event.result import Judgement
 from drengine.evidence.event.stated_start import StatedStart, judge_stated_start
 from drengine.evidence.facts.types import EvidenceFacts
+from drengine.evidence.operations.period_package import PeriodCheck, verify_period
 from drengine.evidence.operations.review import AddedReview, ReviewRequest, add_review
 from drengine.evidence.operations.verify import IncidentCheck, missing_trust_error, read_given_trust
 from drengine.evidence.report.incident_timeline import IncidentAccount
@@ -44,19 +50,16 @@ _EARLIER_MINUTES: Final = re.compile(r">([0-9]+)m<")
 
 @dataclass(frozen=True, slots=True)
 class PackageCheck(IncidentCheck):
-    """The result of verifying a package. If it has problems, everything else is empty.
-
-    Attributes:
-        signer: the person who has the key `keyid`; empty if the trust folder doesn't say.
-    """
+    """The result of verifying an event's package. If it has problems, everything else is empty."""
 
     result: ComputedResult | None = None
-    statement: Mapping[str, Any] = field(default_factory=dict)
-    keyid: str = ""
-    signer: str = ""
-    sign_offs: Sequence[CheckedReview] = ()
+    signed: SignedPackage | None = None
     stated_start: StatedStart | None = None
-    ignored: Sequence[str] = ()
+
+    @property
+    def statement(self) -> Mapping[str, Any]:
+        """What the signer has stated."""
+        return self.signed.statement if self.signed else {}
 
     @property
     def shortfalls(self) -> tuple[str, ...]:
@@ -70,20 +73,14 @@ class PackageCheck(IncidentCheck):
 
     def to_json(self) -> dict[str, Any] | None:
         """Return what a package adds to the results of its runs; None if it has problems."""
-        if self.result is None:
+        if self.result is None or self.signed is None:
             return None
         return {
-            **{
-                name: self.statement.get(name)
-                for name in ("issued", "figures", "details", "actions")
-            },
-            "key": self.keyid,
-            "signer": self.signer or None,
+            **self.signed.to_json(),
+            **{name: self.statement.get(name) for name in ("details", "actions")},
             "judgement": self.result.judgement.to_json(),
             "shortfalls": list(self.shortfalls),
             "stated_start": self.stated_start.to_json() if self.stated_start else None,
-            "sign_offs": [checked.to_json() for checked in self.sign_offs],
-            "ignored": list(self.ignored),
         }
 
 
@@ -93,8 +90,10 @@ def verify_package(
     history: Sequence[Path] = (),
     *,
     accept_unsigned: bool = False,
-) -> PackageCheck:
+) -> PackageCheck | PeriodCheck:
     """Verify a package's signatures, files, runs and figures. Problems are returned.
+
+    A package with problems gives a `PackageCheck`, whatever it claims to be.
 
     Parameters:
         find_trust: returns the user's trust folder for the unpacked package.
@@ -103,82 +102,60 @@ def verify_package(
         UsageError: there is no trust folder.
     """
     try:
-        with open_package(path) as (folder, files, ignored):
-            trust_folder = find_trust(folder)
+        with open_package(path) as package:
+            trust_folder = find_trust(package.folder)
             if trust_folder is None:
                 raise missing_trust_error(path, "is a signed package")
             trust = read_given_trust(trust_folder)
-            check = _verify(folder, files, trust, history, accept_unsigned=accept_unsigned)
-            return (
-                PackageCheck(check.problems, {})
-                if check.problems
-                else replace(check, ignored=ignored)
-            )
+            signed = check_signatures(package, trust)
+            if isinstance(signed, list):
+                return PackageCheck(signed, {})
+            if signed.statement["format"] != PERIOD_FORMAT:
+                return _verify(package, signed, trust, history, accept_unsigned=accept_unsigned)
+            if history:
+                raise UsageError("--history is for the evidence of one event. Leave it out")
+            check = verify_period(package, signed, trust)
+            return PackageCheck(check, {}) if isinstance(check, list) else check
     except (OSError, IndexError, *MALFORMED_INPUT_ERRORS) as error:
         return PackageCheck([Problem(path.name, str(error))], {})
 
 
 def _verify(
-    folder: Path,
-    files: Mapping[str, Path],
+    package: OpenPackage,
+    signed: SignedPackage,
     trust: Trust,
     history: Sequence[Path],
     *,
     accept_unsigned: bool,
 ) -> PackageCheck:
-    # 1. Signatures and digests. No other file is parsed until these are right.
-    statement, keyid = read_statement(files, trust)
-    signatures = FolderCheck(folder / SIGNATURES)
-    signatures.list_files()
-    sign_offs = check_reviews(signatures, trust.register, statement)
-    names = {person.name for person in trust.register.people}
-    for checked in sign_offs:
-        if checked.review.by in names and not trust.register.owner_of(checked.keyid):
-            signatures.problem(
-                checked.file, f"isn't signed with a trusted key of {checked.review.by}"
-            )
-    problems = [*compare_files(files, statement["files"]), *signatures.problems]
-    if problems:
-        return PackageCheck(problems, {})
-
-    # 2. The sealed bundles.
+    statement = signed.statement
     listed = [RunEvidence(**row) for row in statement["runs"]]
-    if {f"{row.folder}/{SUMS}" for row in listed} != {
-        name for name in files if name.endswith(f"/{SUMS}")
-    }:
-        raise ValueError("its list of runs differs from its bundles")
+    require_listed_evidence(package.files, listed)
     bundles = {}
     for evidence in listed:
         earlier = history if evidence.run == listed[0].run else ()
         bundles[evidence] = verify_bundle(
-            folder / evidence.folder, trust, earlier, takes_unsigned=accept_unsigned
+            package.folder / evidence.folder, trust, earlier, takes_unsigned=accept_unsigned
         )
-    problems += run_problems(bundles, listed[0].run if statement["is_incident"] else "")
+    problems = list(run_problems(bundles, listed[0].run if statement["is_incident"] else ""))
     if problems:
         return PackageCheck(problems, {})
 
-    # 3. The signer's key was valid, and the record agrees with each run's last bundle.
+    # The signer's key was valid, and the record agrees with each run's last bundle.
     reports = {row.run: (Path(row.folder), bundles[row]) for row in listed}
     runs = [report.facts for _, report in reports.values() if report.facts]
-    (key,) = (key for key in trust.sealers if key.keyid == keyid)
-    signed_ms = max(utc_ms(statement["issued"]), *(facts.last.at_ms for facts in runs))
-    why = why_revoked(key, ()) or key.why_invalid(signed_ms)
-    if why:
-        raise ValueError(why)
+    signed.require_valid_key(trust, max(facts.last.at_ms for facts in runs))
     result = compute_result(runs, is_incident=statement["is_incident"])
-    for figure in _find_wrong_figures(statement, files["record.html"], result, runs):
-        problems.append(Problem("record.html", f"differs from the journals, which give {figure}"))
-    owner = trust.register.owner_of(keyid)
-    signer = owner[0].name if owner else ""
+    if wrong := list(_find_wrong_figures(statement, signed.record, result, runs)):
+        reasons = (f"differs from the journals, which give {figure}" for figure in wrong)
+        return PackageCheck([Problem(RECORD, reason) for reason in reasons], {})
     stated = judge_stated_start(runs, statement["details"])
-    return PackageCheck(
-        problems, dict(reports.values()), result, statement, keyid, signer, sign_offs, stated
-    )
+    return PackageCheck([], dict(reports.values()), result, signed, stated)
 
 
 def _find_wrong_figures(
     statement: Mapping[str, Any],
-    record: Path,
+    record: str,
     result: ComputedResult,
     runs: Sequence[EvidenceFacts],
 ) -> Iterator[str]:
@@ -187,8 +164,7 @@ def _find_wrong_figures(
     for name, value in result.figures.items():
         if statement["figures"].get(name) not in (value, earlier[name]):
             yield f"{name} {value}"
-    page = html.unescape(read_bounded(record, MAX_DOCUMENT_BYTES).decode())
-    page = _EARLIER_MINUTES.sub(r">\1 min<", page)
+    page = _EARLIER_MINUTES.sub(r">\1 min<", html.unescape(record))
     times = (objective.actual_ms or 0 for objective in result.objectives)
     texts = [format_duration(time_ms) for time_ms in times if time_ms > 0]
     if statement["is_incident"] and is_this_build(

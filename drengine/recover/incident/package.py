@@ -1,20 +1,17 @@
 """Write the auditor's package: the record, the report and each run's bundle, signed as a whole."""
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from drengine.common.errors import GuardError, InputError
 from drengine.common.ids import RunId
-from drengine.common.installation import build_name, template_folder
+from drengine.common.installation import build_name
 from drengine.common.shell import command
 from drengine.common.times import utc_text
 from drengine.engine.trust.signatures import Signer
-from drengine.evidence.bundle.folder import write_files
-from drengine.evidence.bundle.package import compute_result, sign_statement
-from drengine.evidence.bundle.package_archive import write_archive
-from drengine.evidence.bundle.seal import VERIFIER
+from drengine.evidence.bundle.incident import PAGE, RunEvidence
+from drengine.evidence.bundle.package import compute_result, write_signed_archive
 from drengine.evidence.corrective_actions_store import RECORD_FOLDER
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.pdf import pdf_of
@@ -24,6 +21,7 @@ from drengine.host.reporter import Reporter
 from drengine.kit.open_work import command_to_import
 from drengine.recover.incident.bundles import find_free_name, list_files, read_bundle
 from drengine.recover.incident.index import Index
+from drengine.recover.incident.page import IncidentPage
 from drengine.recover.incident.record import RECORD, AuditRecord
 from drengine.recover.incident.report import WrittenReport
 from drengine.recover.incident.task_list import TaskList
@@ -129,24 +127,8 @@ def write_package(report: WrittenReport, signer: Signer, out: Path, *, with_pdf:
         for row in ordered
         for name, file in list_files(place.folder / row.folder).files.items()
     }
-    files[VERIFIER] = template_folder() / VERIFIER
-
-    # The auditor's pages have other links, and none of the operator's commands.
-    # They never advise --unsigned-decisions: a forged package would advise that, too.
-    commands = {**record.commands, "verify": ["drengine verify FILE.zip --trust TRUST"]}
-    record = replace(
-        record, place=replace(place, evidence=evidence, is_package=True), commands=commands
-    )
-    pages = {}
-    if page:
-        counted = result.judgement
-        judgement = replace(
-            page.judgement, key_count=counted.key_count, databases=counted.databases
-        )
-        page = replace(page, evidence=evidence, judgement=judgement)
-        pages[report.page.name] = render_incident(result.main_run, record, page).encode()
-        files |= {f"tasks/{name}": place.folder / name for name in page.files}
-    pages[RECORD] = render_record(result.main_run, record, page).encode()
+    files |= {f"tasks/{name}": place.folder / name for name in (page.files if page else ())}
+    pages = render_pages(record, page, evidence)
     if with_pdf:
         pages["record.pdf"] = pdf_of(pages[RECORD].decode(), record.written_ms)
 
@@ -163,12 +145,25 @@ def write_package(report: WrittenReport, signer: Signer, out: Path, *, with_pdf:
         "details": [*details, *record.additions],
         "actions": actions,
     }
-    with TemporaryDirectory(prefix="drengine-package-") as drafts:
-        files |= _write_drafts(Path(drafts, "pages"), pages)
-        files |= _write_drafts(Path(drafts, "statement"), sign_statement(files, claims, signer))
-        write_archive(out, dict(sorted(files.items())))  # by name, the record comes first
+    write_signed_archive(out, files, pages, claims, signer)
 
 
-def _write_drafts(folder: Path, contents: Mapping[str, bytes]) -> dict[str, Path]:
-    write_files(folder, contents)
-    return {name: folder / name for name in contents}
+def render_pages(
+    record: AuditRecord, page: IncidentPage | None, evidence: Sequence[RunEvidence]
+) -> dict[str, bytes]:
+    """Return an event's record, and an incident's report, as a package has them."""
+    result = compute_result(record.runs, is_incident=page is not None)
+    # The auditor's pages have other links, and none of the operator's commands.
+    # They never advise --unsigned-decisions: a forged package would advise that, too.
+    commands = {**record.commands, "verify": ["drengine verify FILE.zip --trust TRUST"]}
+    place = replace(record.place, evidence=evidence, is_package=True)
+    record = replace(record, place=place, commands=commands)
+    pages = {}
+    if page:
+        counted = result.judgement
+        judgement = replace(
+            page.judgement, key_count=counted.key_count, databases=counted.databases
+        )
+        page = replace(page, evidence=evidence, judgement=judgement)
+        pages[PAGE] = render_incident(result.main_run, record, page).encode()
+    return {**pages, RECORD: render_record(result.main_run, record, page).encode()}

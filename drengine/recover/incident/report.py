@@ -44,6 +44,7 @@ from drengine.evidence.corrective_actions_store import RECORD_FOLDER, read_detai
 from drengine.evidence.event.counts_and_losses import recovered_sentence
 from drengine.evidence.event.identity import EventRole
 from drengine.evidence.event.result import Standing, judge
+from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.charts import incident_chart
 from drengine.evidence.report.incident_timeline import summarize_incident
 from drengine.evidence.report.render import render_incident, render_record
@@ -191,10 +192,7 @@ def write_incident_report(
     folder = _default_folder(home, "incidents", incident.id)
     runs = _list_all_runs(index, incident)
     files = dict(_instruction_files(index, index.tasks(incident)))
-    unknown = index.copies.describe_unreadable()
-    unknown += _describe_retired(index, runs)
-    if lacks_kit:
-        unknown.append("The kit can't be read in full, so other machines' work may be missing.")
+    unknown = _describe_unknown(index, runs, lacks_kit=lacks_kit)
     with _locked_folder(home, folder):
         place = _gather_evidence(home, index, runs, folder, ended_drill)
         page = _read_page(index, incident, place, list(files), unknown, home.clock().now_ms())
@@ -207,6 +205,37 @@ def write_incident_report(
         for name, data in {**files, CONTENTS: contents.to_bytes()}.items():
             replace_file(folder / name, data)
     return WrittenReport(incident.id, folder / PAGE, folder, record, page)
+
+
+def _describe_unknown(index: Index, runs: Sequence[RunId], *, lacks_kit: bool) -> list[str]:
+    unknown = [*index.copies.describe_unreadable(), *_describe_retired(index, runs)]
+    if lacks_kit:
+        unknown.append("The kit can't be read in full, so other machines' work may be missing.")
+    return unknown
+
+
+def read_event_record(
+    task_list: TaskList,
+    runs: Sequence[EvidenceFacts],
+    evidence: Sequence[RunEvidence],
+    folder: Path,
+) -> tuple[AuditRecord, IncidentPage | None, dict[str, bytes]]:
+    """Return the record of runs whose evidence is in a folder already, the main run first.
+
+    For an incident, also return its page, and the files of instructions that this links.
+    """
+    home, index = task_list.home, task_list.index
+    run_ids = [RunId(facts.run) for facts in runs]
+    ordered = sorted(evidence, key=lambda row: run_ids.index(RunId(row.run)))
+    place = _describe_place(index, run_ids[0], ordered, folder, "")
+    record = read_record(home, runs, place)
+    incident = index.incident_of(run_ids[0])
+    if incident is None or incident.id != run_ids[0]:
+        return record, None, {}
+    files = dict(_instruction_files(index, index.tasks(incident)))
+    unknown = _describe_unknown(index, run_ids, lacks_kit=task_list.lacks_kit)
+    page = _read_page(index, incident, place, list(files), unknown, record.written_ms)
+    return record, page, files
 
 
 def _list_all_runs(index: Index, incident: Incident) -> list[RunId]:
@@ -259,12 +288,18 @@ def _gather_evidence(
 ) -> RecordPlace:
     """Put the evidence of the runs into the folder, and return what it has then."""
     evidence = add_evidence(home, index.store, runs, folder)
+    return _describe_place(index, runs[0], evidence, folder, ended_drill)
+
+
+def _describe_place(
+    index: Index, main_run: RunId, evidence: Sequence[RunEvidence], folder: Path, ended_drill: str
+) -> RecordPlace:
     sealed = {folder / entry.folder: entry.run for entry in evidence if entry.is_sealed}
     intact = {bundle: run for bundle, run in sealed.items() if is_intact(bundle)}
-    operator = index.copies.heads[runs[0]].by if index.is_elsewhere(runs[0]) else ""
+    operator = index.copies.heads[main_run].by if index.is_elsewhere(main_run) else ""
     people = None
     with suppress(JournalDamaged):  # then no sign-off counts as verified
-        people = current_approvers(index.store, runs[0])
+        people = current_approvers(index.store, main_run)
     return RecordPlace(folder, evidence, intact, operator, ended_drill, people)
 
 

@@ -22,7 +22,7 @@ from drengine.engine.trust.approval import Judged, Standing, read_approval
 from drengine.engine.trust.signatures import sign_envelope
 from drengine.engine.trust.trust_folder import read_trust
 from drengine.evidence.bundle.seal import SealRequest, seal
-from drengine.evidence.bundle.verify_bundle import internal_problems, verify_bundle
+from drengine.evidence.bundle.verify_bundle import verify_bundle, verify_without_trust
 from drengine.kit.format.members import JoinRequest, admit, change_roles, remove
 from drengine.kit.format.version import sign_version
 from drengine.kit.journals import KitCopy, kit_runs, newest_head
@@ -314,7 +314,7 @@ class TestBothVerifiers:
         run.refusal(NEW_ADA)
         bundle = run.seal()
         assert run.verify(bundle) == ("", "")
-        assert internal_problems(bundle) == ()
+        assert verify_without_trust(bundle).problems == ()
         assert (bundle / "facts.json").read_text().count('"by_initiator": false') == 2
         own, alone = run.verify(bundle, version=0)
         assert "it was admitted during the run" in own

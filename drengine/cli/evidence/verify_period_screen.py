@@ -1,0 +1,72 @@
+"""Describe the verification of a period's package, on one screen."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from drengine.common.text import format_count, shorten
+from drengine.evidence.bundle.compare_facts import is_this_build
+from drengine.evidence.operations.period_package import PeriodCheck
+from drengine.evidence.period.checks import BackupDay
+from drengine.evidence.period.events import EventRow
+
+_MOST_EVENTS: Final = 3
+
+
+def describe_period_result(check: PeriodCheck) -> Iterator[str]:
+    """Yield the recomputed figures, what only the signer vouches for, and what wasn't checked."""
+    report, notes = check.report, check.notes
+    so_far = " so far" if report.is_so_far else ""
+    in_azure = [row for row in report.events if not row.is_lab]
+    in_lab = [row for row in report.events if row.is_lab]
+    yield f"· Period {report.period.name}{so_far}, recomputed:"
+    yield f"  In Azure: {_count_events(in_azure)}."
+    if in_lab:
+        yield f"  In a LAB: {_count_events(in_lab)}."
+    checks = report.checks
+    lab = " in a LAB" if checks.is_lab else ""
+    taken = checks.days.count(BackupDay.TAKEN)
+    open_findings = sum(finding.ended_ms is None for finding in checks.findings)
+    yield (
+        f"  Daily checks{lab}: a backup on {taken} of {format_count(len(checks.days), 'day')};"
+        f" {format_count(len(checks.findings), 'finding')}, {open_findings} still open."
+    )
+    for event, doubts in list(notes.doubts.items())[:_MOST_EVENTS]:
+        yield f"⚠ Not verified, so you rely on the signer: {event} ({shorten(doubts[0], 200)})."
+    if len(notes.doubts) > _MOST_EVENTS:
+        more = format_count(len(notes.doubts) - _MOST_EVENTS, "more event")
+        yield f"⚠ Not verified: {more} (-o json lists all)."
+    yield from (f"⚠ {doubt[0].upper()}{doubt[1:]}." for doubt in check.check_doubts[:1])
+    if notes.unsigned:
+        yield f"⚠ Approvals aren't signed, so nothing proves who approved: {_name(notes.unsigned)}."
+    if notes.break_glass:
+        runs = list(dict.fromkeys(use["run"] for use in notes.break_glass))
+        yield f"⚠ BREAK-GLASS was used, so one approval was enough: {_name(runs)}."
+    if unread := report.sources.unread:
+        yield f"⚠ The record names {format_count(len(unread), 'record')} that couldn't be read."
+    yield from (f"· {line}" for line in list_period_unchecked(check))
+
+
+def list_period_unchecked(check: PeriodCheck) -> list[str]:
+    """Return what the verification of a period can't show."""
+    is_current = is_this_build(str(check.signed.statement["build"]))
+    pages = "" if is_current else "the sentences and totals of another version's record; "
+    stated = "the last restore, corrective actions, tasks, controls, drills"
+    return [
+        f"Not recomputed: {stated}, the events' own records, the PDF.",
+        f"Not checked: {pages}that the records match Azure; that no event or sign-off is missing.",
+    ]
+
+
+def _count_events(rows: Sequence[EventRow]) -> str:
+    if not rows:
+        return "no event"
+    kinds = Counter(row.category for row in rows).items()
+    results = Counter(row.headline for row in rows).items()
+    counted = ", ".join(format_count(count, kind) for kind, count in kinds)
+    return f"{counted} ({'; '.join(f'{count} {result}' for result, count in results)})"
+
+
+def _name(ids: Sequence[str]) -> str:
+    more = f" and {len(ids) - _MOST_EVENTS} more" if len(ids) > _MOST_EVENTS else ""
+    return ", ".join(ids[:_MOST_EVENTS]) + more
