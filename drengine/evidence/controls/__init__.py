@@ -65,6 +65,7 @@ class Support:
         because: the evidence for each condition that holds.
         missing: the reason for each condition that doesn't.
         is_tested: the run shows all that a run can show of the control.
+        met: the names of the conditions that hold.
     """
 
     control: Control
@@ -72,6 +73,7 @@ class Support:
     because: tuple[str, ...]
     missing: tuple[str, ...]
     is_tested: bool
+    met: frozenset[str]
 
     @property
     def is_supported(self) -> bool:
@@ -155,7 +157,9 @@ def supports_of(
             level = PARTLY
         else:
             level = SIMULATED if facts.is_lab else SUPPORTED
-        supports.append(Support(control, level, because, tuple(dict.fromkeys(missing)), is_tested))
+        met = frozenset(need for need in control.needs if verdicts[need].holds)
+        reasons = tuple(dict.fromkeys(missing))
+        supports.append(Support(control, level, because, reasons, is_tested, met))
     return tuple(supports)
 
 

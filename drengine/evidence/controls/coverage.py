@@ -9,6 +9,7 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import InputError
 from drengine.common.text import one_line
 from drengine.evidence.controls import MISSING, Support, all_controls, supports_of
+from drengine.evidence.controls.predicates import ABOUT_RESULT
 from drengine.evidence.facts.corrective_actions import follow_up_of
 from drengine.evidence.facts.types import EvidenceFacts
 
@@ -104,7 +105,8 @@ class Coverage:
         """Consider more runs, such as one event's. `actions` has the corrective actions."""
         for facts in runs:
             follow_up = follow_up_of(actions, facts)
-            for support in supports_of(facts, follow_up, count_lab=self._count_lab):
+            supports = supports_of(facts, follow_up, count_lab=self._count_lab)
+            for support in map(_require_a_result, supports):
                 # What an incident lacks for a control is said of its recovery, not its follow-up.
                 if facts.protection and not support.is_tested:
                     continue
@@ -138,6 +140,17 @@ class Coverage:
                 )
             rows.append(replace(row, framework_id=control.framework))
         return rows
+
+
+def _require_a_result(support: Support) -> Support:
+    """Withdraw partial support for a control that asks for results, if the run has none of them.
+
+    Even a cancelled test has a journal, a plan and a target region.
+    """
+    results = ABOUT_RESULT.intersection(support.control.needs)
+    if results and results.isdisjoint(support.met):
+        return replace(support, level=MISSING)
+    return support
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -430,6 +430,12 @@ SHOWN_BY_NEW_BACKUP: Final = SHOWN_BY_PRACTICE | {
 ABOUT_WHOLE_RECOVERY: Final = frozenset({"recovery-tested", "recovered", "rto-met"})
 """The conditions that a rehearsal meets only for the keys."""
 
+ABOUT_RESULT: Final = ABOUT_WHOLE_RECOVERY | {
+    *("switchover-tested", "switched-over", "criteria-shown", "four-hours", "backup-restored"),
+    *("keys-proved", "roles-proved", "databases-online", "rows-read"),
+}
+"""The conditions that a run must work to meet. Others may hold if it is cancelled at once."""
+
 
 def _check_actions_tracked(facts: EvidenceFacts, follow_up: FollowUp) -> Condition:
     """Hold if the run has corrective actions, or has no deviation and a review that needs none.

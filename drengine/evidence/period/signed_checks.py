@@ -45,19 +45,22 @@ class StoredResult:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedChecks:
-    """The checks in a package. They are verified only if there is no problem.
+    """The checks in a package.
 
     Attributes:
         summary: also of the results whose signer isn't trusted, so that it can be compared.
         count: the checks of the period, as in `CheckRecords`.
         signers: how many results each trusted signer has signed.
         unsigned: how many checks only the package's signer vouches for.
+        doubts: the signers that the trust folder lacks, or no longer trusts.
+        problems: the files that were changed, or are malformed.
     """
 
     summary: CheckSummary
     count: int
     signers: Mapping[str, int]
     unsigned: int
+    doubts: Sequence[str]
     problems: Sequence[str]
 
 
@@ -116,7 +119,7 @@ def verify_checks(
             results[derived.name] = result.sharing(shared)
     except ValueError as error:
         problems.append(f"{DERIVED}: {one_line(str(error))}")
-    problems[:0] = [
+    doubts = [
         f"the signature of {format_count(count, 'daily check')} isn't verified: {why}"
         for why, count in distrusted.items()
     ]
@@ -126,6 +129,7 @@ def verify_checks(
         count=len(in_period),
         signers=dict(signers),
         unsigned=len(in_period - signed_names),
+        doubts=doubts,
         problems=problems[:_MAX_PROBLEMS],
     )
 
