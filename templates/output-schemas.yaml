@@ -26,6 +26,7 @@ commands:
   scan: {drengine/scan/v1: Scan}
   verify: {drengine/verification/v1: Verification}
   drill: {drengine/drill/v1: Drill, drengine/drill-all/v1: DrillAll}
+  report: {drengine/period/v1: PeriodReport, drengine/evidence-written/v1: EvidenceWritten}
   trends: {drengine/trends/v1: Trends}
   coverage: {drengine/coverage/v1: Coverage}
   actions: {drengine/corrective-actions/v1: Actions, drengine/review/v1: Review}
@@ -513,8 +514,134 @@ objects:
     text: string - The reason, for people.
     advice: string - What to do; may be empty.
 
+  EvidenceWritten:
+    run: string - The main run of the event, or with --out the run.
+    folder: string - The folder that was written.
+    report: string - Its first page.
+    record?: string - The auditor's record.
+    pdf?: string - The record as a PDF.
+    package?: string - The signed package.
+    key?: string - The id of the key that has signed the package.
+    warnings?: string[] - What to consider before sending the package.
+    next: string - The command that verifies what was written.
+  PeriodReport:
+    period: Period - The period.
+    is_so_far: boolean - The period hadn't ended when the report was written.
+    written_ms: integer - When the report was written.
+    estate: string - The name of the production HSM; empty if none is known.
+    events: EventRow[] - The events that began in the period, the oldest first, in Azure and in labs.
+    continued: EventRow[] - Earlier events that went on in the period. Their own period counts them.
+    drills: EventRow[] - This machine's drills, by the time at which they ended.
+    outside_kit: string[] - This machine's runs that were planned with another kit or none, and aren't counted.
+    last_restore: LastRestore|null - The last proved restore of a stored backup, up to the end of the period.
+    checks: CheckSummary - What the daily checks show.
+    actions: PeriodAction[] - The corrective actions that were open in the period, or that its events have led to.
+    open_tasks: integer - How many manual tasks of the period's events are open now.
+    controls: PeriodControl[] - The controls of the chosen frameworks. No auditor has reviewed the mappings.
+    sources: PeriodSources - What the report was computed from.
+    files: string{} - The paths of what was written, either package, or record, csv and with --pdf also pdf.
+    key?: string - The id of the key that has signed the package.
+    next: string - A suggested shell command for people.
+  Period:
+    name: string - The period, as --period takes it.
+    start_ms: integer - Its first millisecond.
+    end_ms: integer - The first millisecond after it.
+  EventRow:
+    id: string - The event's id, which is that of its first run.
+    run: string - Its main run; empty for a drill that ended without a result.
+    runs: string[] - All its runs, the oldest first.
+    category: EventCategory - Why it took place.
+    run_class: RunClass - The class of its main run.
+    is_lab: boolean - Whether it was in a lab instead of Azure.
+    runbook: string - The runbook of its main run.
+    origin: string - The shipped runbook that this one is, extends or copies.
+    subject: string - The HSM, vault, instance or region, or the loss in a row of drill --all; may be empty.
+    began_ms: integer - When its first run was created. This decides its period.
+    last_ms: integer - When its last run ended, or the last record of an open run.
+    end: EventEnd - How far it came. Finished doesn't mean successful.
+    verdict: Verdict - The sealed verdict of its main run.
+    result: string - Its result, for people.
+    reservation: string - That something is lost or left to do, for people; may be empty.
+    health: =good|=at_risk|=unknown|=down - How the result is shown.
+    has_failed: boolean - It has failed, was cancelled, is unfinished, or has missed an objective.
+    recovery_time: Measured - The recovery time, with its objective.
+    backup_age: Measured - The age of the restored backup, with its objective.
+    deviations: integer - How many deviations its runs have recorded.
+    cancelled_runs: integer - How many of its runs were cancelled.
+    stated_start: string - What follows from a start that was stated after sealing, for people; may be empty.
+  Measured:
+    actual_ms: integer|null - The measured time; null if there is none.
+    target_ms: integer|null - The objective; null if there is none.
+    reached: Reached - Whether the objective was met.
+    is_lower_bound: boolean - The incident's start is unknown, so the recovery may have taken longer.
+    is_upper_bound: boolean - The service may have been back earlier than anyone saw.
+    is_default: boolean - The objective is drengine's default, and not the company's choice.
+    is_for_keys: boolean - The time is a rehearsal's, and ends when the keys were proved.
+  LastRestore:
+    event: string - The event that has restored the backup.
+    at_ms: integer - When.
+    folder: string - The backup's folder.
+    is_recovery: boolean - It was a recovery, and no rehearsal.
+    is_lab: boolean - It was in a lab, and none in Azure is recorded.
+  CheckSummary:
+    days: BackupDay[] - Each day of the period so far. Today is left out until it has a record.
+    longest_gap: BackupGap|null - The most consecutive days without a recorded backup.
+    findings: PeriodFinding[] - The findings that were open during the period.
+    first_check_ms: integer|null - The period's first check.
+    last_check_ms: integer|null - Its last check, which decides which findings are open.
+    is_lab: boolean - The checks ran in a lab.
+    hsms: string[] - The production HSMs that were checked, in that order.
+    other_hsms: string[] - Those whose checks don't count, because another was in production.
+    derived_checks: integer - How many checks didn't store their findings as they showed them.
+  BackupGap:
+    first_day: string - Its first day, as YYYY-MM-DD.
+    last_day: string - Its last day.
+    days: integer - How many of the period's days it has.
+    reaches_edge: boolean - It has the period's first or last day, and so may be longer.
+  PeriodFinding:
+    rule: string - The rule of the daily check.
+    message: string - Its latest wording.
+    since_ms: integer - When it was first found.
+    last_seen_ms: integer - The last check that had it.
+    ended_ms: integer|null - When it was gone or accepted; null if it is open.
+    is_blocker: boolean - It would block a recovery.
+    accepted_by: string - Who has accepted it; empty if no one has.
+    accepted_note: string - Why.
+  PeriodAction:
+    id: string - The action's id.
+    title: string - What has to be done.
+    owner: string - Who has to do it.
+    due: string - Its due date, as YYYY-MM-DD; may be empty.
+    run: string - The run that has led to it; may be empty.
+    opened_ms: integer - When it was opened.
+    opened_by: string - By whom; empty if no person was recorded.
+    closed_ms: integer|null - When it was closed, which can be after the period; null if it is open now.
+    closed_by: string - By whom; empty if no person was recorded.
+    closing_note: string - Why it was closed.
+    was_open: boolean - It was open at the end of the period, or is now if that hasn't ended.
+    was_overdue: boolean - It was overdue at that time.
+  PeriodControl:
+    framework: string - The framework's title.
+    framework_id: string - Its id, which --framework takes.
+    id: string - The control's id in that framework.
+    title: string - Its title.
+    run: string - The run that supports it best; empty if there is none.
+    level: string - How far that run supports it.
+    ms: integer|null - When that run ended; null if no run has tested the control.
+    is_lab: boolean - Whether that run was in a lab.
+    missing: string[] - What the run lacks to support it, in sentences.
+  PeriodSources:
+    kit_words: string - The words of the kit's version; empty if only a state directory was read.
+    kit_problem: string - Why the kit itself wasn't read; empty if it was.
+    runs: integer - How many runs the period's events have.
+    checks: integer - How many results of daily checks were read.
+    unread: UnreadRecord[] - The records that are damaged, unsigned or missing.
+  UnreadRecord:
+    name: string - The run or file.
+    why: string - Why it doesn't count, for people.
   Trends:
     runs: Trend[] - One entry for each incident, test and planned change.
+    drills: Trend[] - One entry for each drill of this machine, without its steps.
   Trend:
     includes: Identity
     event: string - The event's id, which is that of its first run.
@@ -525,6 +652,7 @@ objects:
     verdict: Verdict - The sealed verdict of the main run.
     result: string - The event's present result, for people.
     reservation: string - That something is lost or left to do, for people; may be empty.
+    health: =good|=at_risk|=unknown|=down - How the result is shown.
     rto_ms: integer|null - The measured recovery time, not the objective; null if there is none.
     is_lower_bound: boolean - The incident's start is unknown, so the recovery may have taken longer.
     is_upper_bound: boolean - The service may have been back earlier than anyone saw.

@@ -181,6 +181,14 @@ def _shortcuts() -> Iterator[None]:
     launcher.close_shared()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _own_data_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep a command without `DRENGINE_HOME`, such as a drill, out of the real state directory."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("data")))
+        yield
+
+
 @pytest.fixture
 def real_passphrase_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Encrypt the key files of this process as strongly as the product does."""

@@ -151,7 +151,7 @@ COMMANDS: Final[frozendict[str, Lazy]] = frozendict({
     ),
     "ceremony": Lazy("ceremony:ceremony", "Take part in a security domain ceremony.", PREPARE),
     "report": Lazy(
-        "evidence.report:report_command", "Write a run's evidence folder and report.", PROVE
+        "evidence.report:report_command", "Write the report of a period or an event.", PROVE
     ),
     "verify": Lazy("evidence.verify:verify_command", "Verify an evidence folder.", PROVE),
     "evidence": Lazy(

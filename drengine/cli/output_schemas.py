@@ -16,6 +16,8 @@ from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.evidence.event.identity import EventRole
 from drengine.evidence.event.roster import RowKind, RowState
 from drengine.evidence.event.stated_start import StartStatement
+from drengine.evidence.period.checks import BackupDay
+from drengine.evidence.period.events import EventCategory, EventEnd
 from drengine.runbook.types.findings import Severity
 from drengine.runbook.types.plan import CloudIdentity
 from drengine.runbook.types.runbook import RunClass
@@ -33,6 +35,9 @@ _JSON_TYPES: Final = frozendict({
 _ENUMS: Final = frozendict({
     enum_type.__name__: [str(member) for member in enum_type if member]
     for enum_type in (
+        BackupDay,
+        EventCategory,
+        EventEnd,
         EventRole,
         Reached,
         RowKind,

@@ -11,7 +11,7 @@ lazy from drengine.lab.estate_schema import build_estate_schema
 
 COMMANDS: Final = (
     *("plan", "run", "resume", "status", "check", "scan", "verify"),
-    *("drill", "trends", "coverage", "actions", "validate"),
+    *("drill", "report", "trends", "coverage", "actions", "validate"),
 )
 NAMES: Final = ("runbook", "extension", "estate", *COMMANDS)
 
@@ -24,9 +24,9 @@ def schema_command(name: str) -> int:
     """Print the JSON Schema of runbooks, of estate files, or of a command's output.
 
     NAME is runbook (the default, which also covers extensions), extension, estate, or one of the
-    commands plan, run, resume, status, check, scan, verify, drill, trends, coverage, actions and
-    validate. The schema of a command describes what it prints with -o json, including errors.
-    Later releases may add keys. More: drengine explain pipelines
+    commands plan, run, resume, status, check, scan, verify, drill, report, trends, coverage,
+    actions and validate. The schema of a command describes what it prints with -o json, including
+    errors. Later releases may add keys. More: drengine explain pipelines
 
     \b
       drengine schema status > status.schema.json

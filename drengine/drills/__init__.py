@@ -19,6 +19,7 @@
     processes, crash                     the engine's process, and its kill for `--crash`
     public                               the functions for a team's own tests
     drill_page                           the page of `--serve`
+    keep_result                          the row that reports and `trends` list
     suggest_commands                     what to try next
     repeat_commands, answer_differences  for `lab compare`
 

@@ -19,6 +19,7 @@ from drengine.common.errors import InputError, UsageError
 from drengine.common.ids import RunId
 from drengine.common.text import format_count
 from drengine.drills.drill_page import serve_pages
+from drengine.drills.keep_result import describe_drill
 from drengine.drills.own_estate import describe_terms, list_shortfalls, write_terms
 from drengine.drills.processes import Engine
 from drengine.drills.refusal import PlanRefused
@@ -132,6 +133,7 @@ def run_drill(request: DrillRequest, watching: DrillDisplay) -> DrillResult:
         follow_up=follow_up,
         report=report,
         overview=overview,
+        row=describe_drill([bundle.facts for bundle in (*bundles, *others)], judgement),
         judgement=judgement,
     )
 

@@ -21,6 +21,7 @@ from drengine.evidence.event.counts_and_losses import (
 from drengine.evidence.event.result import Judgement, judge_run
 from drengine.evidence.facts.missed_objectives import missed_objectives_of
 from drengine.evidence.facts.types import EvidenceFacts
+from drengine.evidence.period.events import EventRow
 from drengine.evidence.report.key_uris import KeyChange, list_key_changes
 from drengine.runs.status.notices import stuck_steps
 from drengine.runs.status.overview import Overview
@@ -89,6 +90,7 @@ class DrillResult:
         crash: None unless the request has asked for one.
         course: the runs of a row of `--all`.
         judgement: that of the incident, or else of the run.
+        row: what the report of a period lists, unless the drill fails for another reason.
     """
 
     run: RunId
@@ -117,6 +119,7 @@ class DrillResult:
     shortfalls: tuple[Shortfall, ...] = ()
     crash: Crash | None = None
     course: Course = field(default_factory=Course)
+    row: EventRow | None = None
     judgement: Judgement = field(kw_only=True)
 
     @property

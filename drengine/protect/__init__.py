@@ -8,6 +8,7 @@
     schedule/        the files of the scheduled jobs (`write`), and the standby's refresh
     readiness/       `drengine ready` (`assess`) and `drengine inventory`
     recovery_plan/   the signed recovery plan and the emergency card: `document`
+    period/          the report of a period: `read`
     storage_safeguards   the locks and soft delete of the backups and the kit
 
 May import `recover` and the packages below it.

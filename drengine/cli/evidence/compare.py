@@ -6,18 +6,22 @@ from typing import Any
 import click
 
 from drengine.cli import output
+from drengine.cli.kit.options import kit_options
 from drengine.cli.options import option_ms
 from drengine.cli.runs.arguments import run_argument
 from drengine.cli.terminal import Terminal
 from drengine.host.home import Home
 from drengine.host.store import find_run
+from drengine.kit.options import KitOptions
 lazy from drengine.common.text import format_count, format_duration
 lazy from drengine.estate.recovery.outcome import Reached
 lazy from drengine.evidence.controls.coverage import Covered
-lazy from drengine.evidence.operations.compare import compare_runs, coverage, trends
-lazy from drengine.evidence.report.compare import CANCELLED_EARLY
+lazy from drengine.evidence.operations.compare import compare_runs, coverage, mention_routine_runs
+lazy from drengine.evidence.period.events import CANCELLED_EARLY
+lazy from drengine.evidence.period.trends import list_trends
 lazy from drengine.evidence.text import duration_at_most, utc
-lazy from drengine.runs.history.events import list_events
+lazy from drengine.protect.period.drills import read_drills
+lazy from drengine.protect.period.read_events import EventReader, open_history
 
 
 @click.command("coverage")
@@ -141,19 +145,32 @@ def diff_command(*, run: str, other: str, output_format: str) -> int:
 
 
 @click.command("trends")
+@kit_options
 @output.output_option
-def trends_command(*, output_format: str) -> int:
+def trends_command(*, kit: KitOptions, output_format: str) -> int:
     """Show the result, recovery time and objectives of each incident, test and planned change.
 
-    An event of this state directory has one entry, however many runs it took.
+    Each event of this state directory or the kit has one entry, however many runs it took. This
+    machine's drills follow.
     """
     home = Home.from_environment()
-    with home.open(only_reads=True) as store:
-        rows = trends(home, store, list_events(store), Terminal(home))
+    reporter = Terminal(home)
+    with open_history(home, kit, reporter) as index:
+        mention_routine_runs(index.store, reporter)
+        reader = EventReader(home, index, reporter)
+        rows = list_trends(reader.read(reader.list_events()))
+    drill_rows, unread_drills = read_drills(home)
+    drills = list_trends((row, (), ()) for row in drill_rows)
+    for record in (*reader.unread, *unread_drills):
+        reporter.warning(f"⚠ {record.name} was left out: {record.why}")
     if output_format == "json":
-        return output.emit("drengine/trends/v1", {"runs": rows})
-    for row in rows:
-        output.say_wrapped(_format_trend(row))
+        return output.emit("drengine/trends/v1", {"runs": rows, "drills": drills})
+    output.say_wrapped(line for row in rows for line in _format_trend(row))
+    if drills:
+        output.say(output.apply_style("Drills on this machine", bold=True))
+        output.say_wrapped(line for row in drills for line in _format_trend(row))
+    if not (rows or drills):
+        output.say("No incident, test or planned change is recorded. To try one: drengine drill")
     return 0
 
 
@@ -162,7 +179,7 @@ def _format_trend(row: dict[str, Any]) -> Iterator[str]:
     banner = output.banner(row["class"], lab=row["lab"])
     result = ", ".join(filter(None, (row["result"], row["reservation"])))
     yield f"{banner} {row['event']} {utc(row['began_ms'])}  {row['runbook']}: {result}"
-    if row["result"] == CANCELLED_EARLY:
+    if row["result"] == CANCELLED_EARLY or not row["run"]:
         return
     rto, rpo = _format_objective(row, "rto"), _format_objective(row, "rpo")
     label = "Time until the keys were proved" if row["is_for_keys"] else "Recovery time"
@@ -178,7 +195,7 @@ def _format_trend(row: dict[str, Any]) -> Iterator[str]:
         format_count(row["deviations"], "deviation"),
     ]
     slowest = ", ".join(f"{name} {format_duration(ms)}" for name, ms in row["slowest"].items())
-    yield f"   {', '.join(counts)}; slowest: {slowest}"
+    yield f"   {', '.join(counts)}{slowest and f'; slowest: {slowest}'}"
 
 
 def _format_objective(row: dict[str, Any], name: str) -> str:

@@ -4,8 +4,10 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from drengine.cli import output
+from drengine.cli.evidence.frameworks import framework_option
 from drengine.cli.kit.options import kit_options, passphrase_option
 from drengine.cli.options import about_options, option_ms, test_every_option
 from drengine.cli.runs.arguments import run_or_latest
@@ -18,9 +20,12 @@ from drengine.host.home import Home
 from drengine.host.store import find_run
 from drengine.kit.options import KitOptions
 lazy from drengine.cli.decisions.signer import signer_from_options
+lazy from drengine.cli.evidence.period import PeriodRequest, package_period, report_period
 lazy from drengine.cli.evidence.write_package import package_report
 lazy from drengine.evidence.bundle.folder import TERRAFORM
+lazy from drengine.evidence.controls.coverage import choose_frameworks
 lazy from drengine.evidence.corrective_actions_store import TEST_EVERY
+lazy from drengine.evidence.period.period import parse_period
 lazy from drengine.evidence.report.pdf import pdf_of
 lazy from drengine.recover.incident.record import RECORD
 lazy from drengine.recover.incident.report import report_incident
@@ -30,6 +35,13 @@ lazy from drengine.runs.reports.report import write_report
 
 @click.command("report")
 @run_or_latest
+@click.option(
+    "--period",
+    metavar="PERIOD",
+    help="Report all events of a period instead: 2027, 2027-Q1, 2027-03 or 2027-01-15..2027-04-14."
+    " The days are in UTC, and at most ten years.",
+)
+@framework_option
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
@@ -56,6 +68,8 @@ lazy from drengine.runs.reports.report import write_report
 def report_command(
     *,
     run: str,
+    period: str | None,
+    frameworks: tuple[str, ...],
     out: Path | None,
     package: Path | None,
     key: Path | None,
@@ -66,14 +80,21 @@ def report_command(
     kit: KitOptions,
     output_format: str,
 ) -> int:
-    """Write the report of RUN's incident, or with --out the evidence of RUN alone.
+    """Write the report of a period, of RUN's incident, or with --out the evidence of RUN alone.
+
+    The report of a period answers an auditor's questions: what was tested and what happened, on
+    how many days a backup was taken, and what is still open. With a kit, any operator's machine
+    can write it. --package signs it together with the evidence.
+
+    \b
+      drengine report --period 2027-Q1 --package 2027-Q1.zip
 
     The incident's report has the present result, the timeline, the losses and the open tasks, also
     on a machine that only reads the kit. It is in a folder with the evidence of each run. Run this
     again after a task was closed.
 
-    --package asks for the details that are missing from the record, seals the runs that aren't
-    sealed, and signs the record, the report and the evidence together.
+    For RUN, --package asks for the details that are missing from the record, seals the runs that
+    aren't sealed, and signs the record, the report and the evidence together.
 
     The folder's record.html is the auditor's record, which every other run gets, too.
     --reference, --purpose, --objectives-by and --test-every add to it, and are remembered.
@@ -83,6 +104,21 @@ def report_command(
     a signed one. You can write both kinds of report before a run has ended.
     """
     home = Home.from_environment()
+    if period is not None:
+        _refuse_options_of_one_event()
+        days = parse_period(period, home.clock().now_ms())
+        choose_frameworks(frameworks)  # before the long read, and before any question
+        if package:
+            require_new(package, "the package", option="--package")
+        access = kit_access(home, kit, passphrase, output_format)
+        signer = signer_from_options(key, passphrase, None, None, None) if package else None
+        with open_task_list(home, access, Terminal(home), all_classes=True) as task_list:
+            request = PeriodRequest(days, frameworks, pdf, output_format)
+            if package:
+                return package_period(task_list, request, signer, package)
+            return report_period(task_list, request)
+    if frameworks:
+        raise click.UsageError("--framework is for the report of a period. Add --period.")
     records: dict[str, Path] = {}
     if out is not None:
         if about or pdf or package:
@@ -125,6 +161,17 @@ def report_command(
         output.say(f"✓ {folder / TERRAFORM}   # what to change in Terraform and Bicep")
     output.say(f"Next: {next_command}")
     return 0
+
+
+def _refuse_options_of_one_event() -> None:
+    context = click.get_current_context()
+    options = {"run": "RUN", "out": "--out", "test_every": "--test-every"}
+    options |= {field.name: field.option for field in RECORD_FIELDS}
+    for name, typed in options.items():
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(
+                f"{typed} is for one event's report. Give either --period or {typed}, not both."
+            )
 
 
 def interval_ms(test_every: str | None) -> int | None:

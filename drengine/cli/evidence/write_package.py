@@ -49,10 +49,8 @@ def package_report(
     home = task_list.home
     report = report_incident(task_list, run_name, details)
     run, unsealed = report.run, package.list_runs_to_seal(task_list.index, report.record)
-    share_keys = "drengine people --export TRUST"
-    if signer:
-        share_keys = "drengine key trust TRUST NAME --sealer --public KEY.pub.pem"
-    signer = signer or _open_own_key(task_list)
+    has_key_option = signer is not None
+    signer = signer or open_own_key(task_list)
     if can_ask(output_format):
         _ask_for_details(home, run, report.record)
         _ask_for_actions(home, run, report.record)
@@ -77,19 +75,30 @@ def package_report(
         result = {"run": run, **written, "key": signer.keyid, "warnings": warnings, "next": verify}
         return output.emit("drengine/evidence-written/v1", result)
     output.say_wrapped(f"⚠ {line}" for line in warnings)
-    sign_off = command(
-        t'drengine evidence review {out} --as NAME --role management --finding "TEXT"'
-    )
-    output.say(
-        f"✓ {out}, signed with key {signer.keyid[:16]}. Read its record.html before you send it.\n"
-        f"Sign-off  {sign_off}\n"
-        f"Keys      {share_keys}   # send TRUST separately\n"
-        f"Verify    {verify}"
-    )
+    output.say("\n".join(describe_next_steps(out, signer, verify, has_key_option=has_key_option)))
     return 0
 
 
-def _open_own_key(task_list: TaskList) -> Signer:
+def describe_next_steps(
+    out: Path, signer: Signer, verify: str, *, has_key_option: bool
+) -> list[str]:
+    """Return the lines that name a new package, and the commands to sign it off and verify it."""
+    share_keys = "drengine people --export TRUST"
+    if has_key_option:
+        share_keys = "drengine key trust TRUST NAME --sealer --public KEY.pub.pem"
+    sign_off = command(
+        t'drengine evidence review {out} --as NAME --role management --finding "TEXT"'
+    )
+    return [
+        f"✓ {out}, signed with key {signer.keyid[:16]}. Read its record.html before you send it.",
+        f"Sign-off  {sign_off}",
+        f"Keys      {share_keys}   # send TRUST separately",
+        f"Verify    {verify}",
+    ]
+
+
+def open_own_key(task_list: TaskList) -> Signer:
+    """Return the key that this machine's user has joined with, to sign a package."""
     member = read_identity(task_list.home)
     if member is None or member.kind == "ssh":  # an SSH key can't seal
         raise UsageError(

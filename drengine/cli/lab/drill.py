@@ -24,6 +24,7 @@ from drengine.cli.options import (
 )
 from drengine.cli.serve import require_web_packages
 from drengine.common.clock import Clock
+from drengine.common.errors import StepFailed, VerificationError
 from drengine.common.system import discard_input
 from drengine.common.text import one_line
 from drengine.drills.situations import FULL_RECOVERY, SITUATIONS, list_drills
@@ -38,9 +39,11 @@ lazy from drengine.cli.lab.drill_screen import DrillScreen
 lazy from drengine.cli.terminal import Terminal
 lazy from drengine.drills import drill
 lazy from drengine.drills.choose import DrillOptions, choose_request
+lazy from drengine.drills.keep_result import INTERRUPTED, keep_result
 lazy from drengine.drills.losses.files import to_json, write_files
 lazy from drengine.drills.losses.play_all import AllRequest, AllResult, choose_all, play_all
 lazy from drengine.drills.processes import Terminated, raise_on_termination
+lazy from drengine.drills.refusal import PlanRefused
 lazy from drengine.drills.request import JUNIT, PACKAGE, DrillDisplay
 lazy from drengine.drills.result import DrillResult
 lazy from drengine.evidence.facts.types import ObjectiveFacts
@@ -223,7 +226,9 @@ def drill_command(
     agrees = partial(_ask_for_consent, output_format=output_format, run_commands=run_commands)
     reporter = Terminal(Home.from_environment())
     if plays_all:
-        return _play_all(choose_all(options, agrees=agrees, reporter=reporter), output_format)
+        return _play_all(
+            choose_all(options, agrees=agrees, reporter=reporter), output_format, reporter
+        )
     request = choose_request(options, agrees=agrees, reporter=reporter)
     quiet = output_format == "json"
     screen = DrillScreen(
@@ -244,9 +249,14 @@ def drill_command(
         with crashes_in(request.out), raise_on_termination():
             result = drill.run_drill(request, watching)
     except Terminated as interruption:
+        keep_result(request, None, INTERRUPTED, reporter)
         output.say_to_stderr(_INTERRUPTED)
         return interruption.exit_code
+    except (PlanRefused, StepFailed, VerificationError) as error:  # bad input is no result
+        keep_result(request, None, error.message, reporter)
+        raise
     code = result.final_code
+    keep_result(request, result.row, f"exit code {code}" if code else "", reporter)
     if quiet:
         written = result.evidence.parent
         files = {"package": str(written / PACKAGE), "junit": str(written / JUNIT)}
@@ -263,11 +273,11 @@ def _refuse_options_of_one_drill() -> None:
             raise click.UsageError(f"Give either --all or {typed}, not both.")
 
 
-def _play_all(request: AllRequest, output_format: str) -> int:
+def _play_all(request: AllRequest, output_format: str, reporter: Terminal) -> int:
     """Play every loss, print the table, and return the exit code."""
     try:
         with raise_on_termination():
-            result = play_all(request, show_start(request))
+            result = play_all(request, show_start(request), reporter)
     except Terminated as interruption:
         output.say_to_stderr(_INTERRUPTED)
         return interruption.exit_code

@@ -20,6 +20,7 @@ from drengine.common import shell
 from drengine.common.errors import InputError, UsageError
 from drengine.drills.choose import ChosenEstate, DrillOptions, choose_estate, choose_request
 from drengine.drills.durations import forecast_people
+from drengine.drills.keep_result import INTERRUPTED, keep_result
 from drengine.drills.loss_kinds import DISASTERS, RUNBOOKS, UNCHOSEN
 from drengine.drills.losses.rows import LossRow, RowStatus, fail_row
 from drengine.drills.own_estate import describe_terms, write_estate_file
@@ -127,13 +128,16 @@ def _request_row(shared: DrillRequest, estate: ChosenEstate, loss: str) -> Drill
     )
 
 
-def play_all(request: AllRequest, progress: Progress = lambda *_: None) -> AllResult:
+def play_all(
+    request: AllRequest, progress: Progress = lambda *_: None, reporter: Reporter = SILENT
+) -> AllResult:
     """Play every row. One that breaks down fails, and the others go on. No lab is left behind."""
     began = time.monotonic()
     request.shared.out.mkdir(parents=True)
     write_estate_file(request.shared)
     with tempfile.TemporaryDirectory(prefix="drengine-drill-", ignore_cleanup_errors=True) as name:
-        played = {row.loss: row for row in _play_rows(request.rows, Path(name), progress)}
+        ended = _play_rows(request.rows, Path(name), progress, reporter)
+    played = {row.loss: row for row in ended}
     rows = tuple(_with_last_check(played[row.loss], request.estate) for row in request.rows)
     out, terms = request.shared.out, describe_terms(request.shared)
     estate_file = out / ESTATE_FILE if request.shared.twin else None
@@ -149,7 +153,9 @@ def _with_last_check(row: LossRow, estate: ChosenEstate) -> LossRow:
     return replace(row, forecast_ms=forecast.keys_back_ms, warnings=warnings)
 
 
-def _play_rows(requests: Sequence[DrillRequest], folder: Path, progress: Progress) -> list[LossRow]:
+def _play_rows(
+    requests: Sequence[DrillRequest], folder: Path, progress: Progress, reporter: Reporter
+) -> list[LossRow]:
     """Return the rows as they have ended. Even after an exception, no row's process is left."""
     slowest = [row for loss in _SLOWEST_FIRST for row in requests if row.loss == loss]
     waiting = [*slowest, *(row for row in requests if row.loss not in _SLOWEST_FIRST)]
@@ -169,7 +175,8 @@ def _play_rows(requests: Sequence[DrillRequest], folder: Path, progress: Progres
             for connection in wait([row_process.connection for row_process in running.values()]):
                 answer = running[connection].receive()
                 if isinstance(answer, LossRow):
-                    del running[connection]
+                    request = running.pop(connection).request
+                    keep_result(request, answer.event, "; ".join(answer.failures), reporter)
                     rows.append(answer)
                     progress(answer.loss, "failed" if answer.failures else "passed")
                 else:
@@ -179,6 +186,8 @@ def _play_rows(requests: Sequence[DrillRequest], folder: Path, progress: Progres
             row_process.connection.close()
         for row_process in started:
             row_process.wait()
+        for row_process in running.values():
+            keep_result(row_process.request, None, INTERRUPTED, reporter)
     return rows
 
 

@@ -13,6 +13,7 @@ from drengine.estate.consumers.auto_heal import earliest_deadline_ms
 from drengine.estate.recovery.outcome import Reached
 from drengine.evidence.event.result import Judgement
 from drengine.evidence.event.roster import RosterRow, RowKind, RowState
+from drengine.evidence.period.events import EventRow
 
 
 class RowStatus(StrEnum):
@@ -36,6 +37,7 @@ class LossRow:
         forecast_ms: what the last daily check has forecast for `keys_back_ms`.
         consumers: each consumer, with its state in the roster.
         report: the incident's page.
+        event: its runs, as the report of a period lists them; None without a result.
     """
 
     loss: str
@@ -49,6 +51,7 @@ class LossRow:
     forecast_ms: int | None = None
     consumers: tuple[tuple[str, RowState], ...] = ()
     report: Path | None = None
+    event: EventRow | None = None
 
     @property
     def status(self) -> RowStatus:
@@ -85,6 +88,7 @@ def judge_row(request: DrillRequest, result: DrillResult) -> LossRow:
         keys_back_ms=result.keys_back.after_loss_ms if result.keys_back else None,
         consumers=tuple(consumers),
         report=result.report,
+        event=result.row,
     )
 
 

@@ -1,6 +1,5 @@
-"""Compare the runs of a state directory: coverage of controls, differences and trends."""
+"""Compare the runs of a state directory: coverage of controls, and differences."""
 
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -11,14 +10,12 @@ from drengine.common.ids import RunId
 from drengine.engine.journal.store import JournalStore
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.controls.coverage import Covered, coverage_of
-from drengine.evidence.corrective_actions_store import read_actions_document, read_additions
-from drengine.evidence.event.identity import Event
+from drengine.evidence.corrective_actions_store import read_actions_document
 from drengine.evidence.facts.protection import RECOVERY
 from drengine.evidence.facts.types import EvidenceFacts
 from drengine.evidence.report.compare import (
     difference,
     scenarios_of,
-    trend_of,
 )
 from drengine.evidence.report.readiness import is_check
 from drengine.host.home import Home
@@ -50,7 +47,7 @@ def coverage(
         count_lab: accept a run in a lab as a test.
     """
     with home.open(only_reads=True) as store:
-        _mention_routine_runs(store, reporter)
+        mention_routine_runs(store, reporter)
         runs = all_facts(store, reporter)
     now_ms = home.clock().now_ms()
     controls = coverage_of(runs, read_actions_document(home.folder), count_lab=count_lab)
@@ -70,16 +67,8 @@ def compare_runs(store: JournalStore, first_run: RunId, second_run: RunId) -> di
     return difference(first, second, follow_ups)
 
 
-def trends(
-    home: Home, store: JournalStore, events: Sequence[Event], reporter: Reporter = SILENT
-) -> list[dict[str, Any]]:
-    """Return the result, the times and the deviations of each of a store's events."""
-    _mention_routine_runs(store, reporter)
-    runs = all_facts(store, reporter)
-    return trend_of(events, runs, read_additions(home.folder, [facts.run for facts in runs]))
-
-
-def _mention_routine_runs(store: JournalStore, reporter: Reporter) -> None:
+def mention_routine_runs(store: JournalStore, reporter: Reporter) -> None:
+    """Report how many routine runs a comparison leaves out."""
     if count := len(store.roots(routine=True)):
         reporter.notice(f"Routine runs, not included: {count}. See drengine status --routine")
 

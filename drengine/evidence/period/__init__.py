@@ -2,6 +2,7 @@
 
     period     a year, a quarter, a month or two dates, in UTC
     events     one row for each event, from its result
+    trends     the same rows for `drengine trends`
     checks     the daily checks: days with a backup, and findings
     check_results, signed_checks    what one check has shown, and its signed form in a package
     actions    the corrective actions, as they stood at the period's end

@@ -9,7 +9,6 @@ import msgspec
 
 from drengine.common.ids import RunId
 from drengine.common.json_values import text
-from drengine.estate.access.restored_instances import name_of
 from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.estate.recovery.purpose import needs_protection
 from drengine.estate.recovery.rows import Health
@@ -224,7 +223,7 @@ def _find_end(main: EvidenceFacts, judgement: Judgement) -> EventEnd:
 
 def _name_subject(main: EvidenceFacts) -> str:
     names = (text(main.inputs.get(name)) for name in _SUBJECT_INPUTS)
-    return name_of(next(filter(None, names), ""))
+    return next(filter(None, names), "").rpartition("/")[2]  # of a resource id, only the name
 
 
 def _measure_recovery(runs: Sequence[EvidenceFacts], judgement: Judgement) -> Measured:

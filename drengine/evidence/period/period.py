@@ -3,7 +3,7 @@
 import calendar
 import re
 from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime
 from typing import Final
 
 from drengine.common.errors import UsageError
@@ -11,7 +11,6 @@ from drengine.common.text import shorten
 from drengine.common.times import DAY_MS
 
 MOST_YEARS: Final = 10
-_MOST_DAYS: Final = MOST_YEARS * 366
 _FIRST_YEAR: Final = 2000
 
 _YEAR: Final = r"(?P<year>\d{4})"
@@ -96,7 +95,7 @@ def _read_days(text: str) -> tuple[str, date, date]:
     elif "month" in parts:
         first_month = last_month = _read_month(parts["month"])
         name = f"{name}-{first_month:02}"
-    year = int(parts["year"])
+    year = int(parts["year"]) or 1  # there is no year 0, and `_check_days` refuses both
     _, days = calendar.monthrange(year, last_month)
     return name, date(year, first_month, 1), date(year, last_month, days)
 
@@ -122,7 +121,7 @@ def _check_days(first: date, last: date, today: date) -> None:
         raise ValueError(f"it is in the future; today is {today} in UTC")
     if first.year < _FIRST_YEAR:
         raise ValueError(f"it begins before the year {_FIRST_YEAR}")
-    if last - first >= timedelta(days=_MOST_DAYS):
+    if (last.year - MOST_YEARS, last.month, last.day) >= (first.year, first.month, first.day):
         raise ValueError(f"it is longer than {MOST_YEARS} years")
 
 

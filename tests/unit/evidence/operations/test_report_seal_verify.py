@@ -8,11 +8,12 @@ from drengine.common.errors import InputError, UsageError
 from drengine.common.times import DAY_MS
 from drengine.engine.state.notes import SEALED
 from drengine.estate.recovery.outcome import Verdict
-from drengine.evidence.operations.compare import trends
 from drengine.evidence.operations.verify import verify
 from drengine.host.home import Home
+from drengine.host.reporter import SILENT
+from drengine.protect.period.read_events import EventReader
 from drengine.protect.readiness.assess import ReadinessRequest, assess_readiness
-from drengine.runs.history.events import list_events
+from drengine.recover.incident.index import open_index
 from drengine.runs.reports.report import write_report
 from drengine.runs.reports.seal import SealOptions, seal
 
@@ -47,8 +48,9 @@ def test_a_sealed_run_is_marked_and_verifies_only_with_a_trust_folder(home, run,
 
 
 def test_a_recovery_is_in_the_trends_but_is_no_readiness_check(home, run):
-    with home.open() as store:
-        rows = trends(home, store, list_events(store))
-    assert [(row["run"], row["verdict"]) for row in rows] == [(run, "recovered")]
+    with open_index(home) as index:
+        reader = EventReader(home, index, SILENT)
+        rows = [event.row for event in reader.read(reader.list_events())]
+    assert [(row.run, row.verdict) for row in rows] == [(run, "recovered")]
     with pytest.raises(InputError):
         assess_readiness(home, ReadinessRequest(DAY_MS, DAY_MS))

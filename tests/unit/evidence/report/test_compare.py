@@ -22,7 +22,9 @@ from drengine.evidence.corrective_actions_store import STATED_START
 from drengine.evidence.event.identity import Event, EventRole, EventRun
 from drengine.evidence.facts.collect import collect
 from drengine.evidence.facts.corrective_actions import follow_up_of
-from drengine.evidence.report.compare import CANCELLED_EARLY, difference, trend_of
+from drengine.evidence.period.events import CANCELLED_EARLY, describe_event
+from drengine.evidence.period.trends import list_trends
+from drengine.evidence.report.compare import difference
 from drengine.evidence.report.deviations import happenings_of
 from drengine.runbook.types.runbook import RunClass
 
@@ -67,7 +69,10 @@ def trend(*events, additions=()):
         )
         for runs in events
     ]
-    return trend_of(listed, [facts for runs in events for facts in runs], additions)
+    return list_trends(
+        (describe_event(event, runs, additions), runs, additions)
+        for event, runs in zip(listed, events, strict=True)
+    )
 
 
 def test_trends_and_diff_show_the_judgement_of_the_record_beside_the_sealed_verdict(told):
@@ -282,7 +287,8 @@ def test_a_stated_start_stands_beside_the_sealed_time(told):
     }
     (row,) = trend([facts], additions=[stated])
     fully_described(
-        "trends", json.loads(json.dumps({"schema": "drengine/trends/v1", "runs": [row]}))
+        "trends",
+        json.loads(json.dumps({"schema": "drengine/trends/v1", "runs": [row], "drills": []})),
     )
     assert row["rto_ms"] == trend([facts])[0]["rto_ms"]
     assert row["stated_start"]["recovery_ms"] == row["rto_ms"] + 28 * 60_000

@@ -358,10 +358,12 @@ def test_each_state_has_one_result_in_every_display(
         "JSON": find_result(rf"(.) {VERDICT}", in_json),
         "record": find_result(rf"([✓⚠✗]) {VERDICT}", read_page(folder / "record.html")),
         "verify": find_result(rf"([✓⚠✗]) recovery {run}: {VERDICT}", verified),
-        "trends": [find_result(VERDICT, row["result"]) for row in trends],
+        "trends": [
+            (SYMBOLS[row["health"]], *find_result(VERDICT, row["result"])) for row in trends
+        ],
     }
     expected = dict.fromkeys(shown, (symbol, verdict)) | {
-        "trends": [] if is_routine else [(verdict,)]
+        "trends": [] if is_routine else [(symbol, verdict)]
     }
     if not view.protection:  # the evidence of a single run has its verdict without a symbol
         shown["verify"], expected["verify"] = find_result(f"{run} {VERDICT}", verified), (verdict,)
