@@ -7,6 +7,7 @@
     report/       facts -> pages: `render`
     bundle/       write, seal and verify a folder: `seal.seal`, `verify_bundle`
     operations/   what commands do with existing evidence: verify, review, compare, archive
+    entries       corrective actions and additions, in a form that machines can exchange
     record_fields the texts that people give for the auditor's record
     spreadsheet   CSV in which text stays text
 

@@ -1,28 +1,50 @@
-"""Store the corrective actions that follow from drills and recoveries.
+"""Store the corrective actions that follow from drills and recoveries, and additions to records.
 
-They are in one file of the state directory, because they outlive the run that revealed them. An
-action is never removed: closing it is a change that stays in its history.
+What people do on this machine is in one file of the state directory, because it outlives the run
+that revealed it. An action is never removed: closing it is a change that stays in its history.
+
+The readers also return what operators have signed in a kit, as `share_records` has last verified
+it. No guard may use those. `read_acceptances`, which guards do use, reads only this machine's file.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from drengine.common.canonical_json import canonical, parse_strict
 from drengine.common.errors import InputError, InputFileError, JournalDamaged
-from drengine.common.files import is_present, write_whole
+from drengine.common.files import is_present, replace_file, write_whole
 from drengine.common.ids import RunId
-from drengine.common.text import decode_text
+from drengine.common.text import decode_text, one_line
 from drengine.common.times import instant_ms
 from drengine.engine.journal.locks import waiting_lock
+from drengine.evidence.entries import (
+    ACCEPTS,
+    AFTER,
+    CLOSED,
+    KIT,
+    OPEN,
+    STATES,
+    Entry,
+    EntryKind,
+    build_actions,
+    list_rows,
+    long_name,
+    merge_entries,
+    number_of,
+    read_entry,
+    split_action,
+    split_rows,
+)
+from drengine.host.home import kit_copy_folder
 from drengine.runbook.types.findings import Acceptance
 
 SCHEMA: Final = "drengine/actions/v1"
 FILE: Final = "corrective.json"
-STATES: Final = ("open", "in progress", "closed")
-ACCEPTS: Final = "accepts"
-"""The member of a corrective action that holds the key of the finding which it accepts."""
+_SIGNED_FILE: Final = "entries.json"
+"""In the copy of a kit: its verified entries, so that a reader needn't check each signature."""
+LIST_ALL: Final = "drengine actions list --all"
 TEST_EVERY: Final = "test_every_ms"
 RECORD_FOLDER: Final = "folder"
 """Details of a run's record: the interval between tests, and the folder of a drill."""
@@ -35,13 +57,63 @@ _ADDITIONS: Final = (LATE_NOTE, STATED_START, JOINED_EVENT)
 """The details of which every row is shown and packaged, and not only the newest."""
 
 
-def read_actions(home: Path) -> list[dict[str, Any]]:
-    """Return every corrective action in the state directory `home`.
+type _Sections = dict[str, list[dict[str, Any]]]
+
+
+def read_actions(home: Path, kit_id: str = "") -> list[dict[str, Any]]:
+    """Return the corrective actions of the state directory `home`, and those of its kits.
+
+    Parameters:
+        kit_id: the only kit whose actions are added to this machine's; empty for all kits.
 
     Raises:
         JournalDamaged: the file cannot be read; nothing was changed.
     """
-    return _read(home)["actions"]
+    return list(build_actions(_merge(home, _read(home), kit_id)).values())
+
+
+def read_own_entries(home: Path) -> list[Entry]:
+    """Return what people have done on this machine, whether or not a kit has it."""
+    return list(_split(_read(home)))
+
+
+def _split(sections: _Sections) -> Iterator[Entry]:
+    for action in sections["actions"]:
+        yield from split_action(action)
+    yield from split_rows(EntryKind.REVIEW, sections["reviews"])
+    yield from split_rows(EntryKind.DETAIL, sections.get("details", []))
+
+
+def _merge(home: Path, sections: _Sections, kit_id: str = "") -> list[Entry]:
+    """Return this machine's entries with those of a kit, or of all kits.
+
+    An action of this machine that belongs to another kit has the changes that were made there.
+    """
+    own, signed = list(_split(sections)), read_signed_entries(home)
+    in_kit = [entry for entry in signed if kit_id in ("", entry.kit)]
+    elsewhere = {entry.id for entry in own} - {entry.id for entry in in_kit}
+    return merge_entries([*own, *in_kit, *(each for each in signed if each.action in elsewhere)])
+
+
+def read_signed_entries(home: Path, kit_id: str = "") -> list[Entry]:
+    """Return the entries that `keep_signed_entries` has stored for a kit, or for all kits."""
+    entries = []
+    for file in sorted(home.glob(f"kits/*/{_SIGNED_FILE}")):
+        if kit_id and file.parent != kit_copy_folder(home, kit_id):
+            continue
+        # A damaged file is written again from the signed records.
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            rows = parse_strict(decode_text(file.read_bytes()))
+            entries += [read_entry(row, **row["origin"]) for row in rows]
+    return entries
+
+
+def keep_signed_entries(home: Path, kit_id: str, entries: Sequence[Entry]) -> None:
+    """Replace the stored entries of a kit with these, which the caller has verified."""
+    file = kit_copy_folder(home, kit_id) / _SIGNED_FILE
+    if entries != read_signed_entries(home, kit_id):
+        rows = [{**each.content, "origin": {KIT: kit_id, **each.signature}} for each in entries]
+        replace_file(file, canonical(rows))
 
 
 def read_acceptances(home: Path) -> dict[str, Acceptance]:
@@ -54,8 +126,8 @@ def read_acceptances(home: Path) -> dict[str, Acceptance]:
         JournalDamaged: the file cannot be read.
     """
     accepted = {}
-    for action in read_actions(home):
-        if action["status"] == "closed" and ACCEPTS in action:
+    for action in _read(home)["actions"]:
+        if action["status"] == CLOSED and ACCEPTS in action:
             closing = action["history"][-1]
             at_ms = instant_ms(closing["at"]) or 0
             accepted[action[ACCEPTS]] = Acceptance(
@@ -73,7 +145,7 @@ def changed_tasks(home: Path) -> list[dict[str, Any]]:
     return _read(home).get("tasks", [])
 
 
-def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
+def _read(home: Path) -> _Sections:
     """Return the lists `actions`, `reviews` and, if present, `tasks` and `details`.
 
     They are empty if the file doesn't exist yet.
@@ -93,27 +165,60 @@ def _read(home: Path) -> dict[str, list[dict[str, Any]]]:
         raise JournalDamaged(f"reading {file}: {error}") from None
 
 
-def open_action(home: Path, fields: Mapping[str, str], at: str) -> dict[str, Any]:
-    """Store a new corrective action with the next id, such as `CA-3`, and return it.
+def open_action(
+    home: Path, fields: Mapping[str, str], at: str, *, by: str = "", kit_id: str = ""
+) -> dict[str, Any]:
+    """Store a new corrective action under an id that none known here has, and return it.
+
+    Parameters:
+        kit_id: the kit to which it belongs; empty if there is none, or if its run tells.
 
     Raises:
         InputFileError: the file cannot be written.
         JournalDamaged: the file cannot be read.
     """
     with _edit_file(home) as sections:
-        actions = sections["actions"]
-        action: dict[str, Any] = {
-            "id": f"CA-{len(actions) + 1}",
-            **fields,
-            "status": "open",
-            "history": [{"at": at, "status": "open", "note": ""}],
-        }
-        actions.append(action)
-    return action
+        known = build_actions(_merge(home, sections)).values()
+        number = max(map(number_of, known), default=0) + 1
+        opening = {"at": at, "status": OPEN, "note": "", "by": by}
+        row = {"id": f"CA-{number}", **fields, "status": OPEN, "history": [opening]}
+        sections["actions"].append({**row, KIT: kit_id} if kit_id else row)
+    return {**row, "name": row["id"]}
 
 
-def change_action(home: Path, name: str, status: str, note: str, at: str) -> dict[str, Any]:
-    """Change the status of the corrective action with the id `name`, and return the action.
+def find_action(home: Path, name: str, kit_id: str = "") -> dict[str, Any]:
+    """Return the corrective action that has this id or name, ignoring case.
+
+    Raises:
+        InputError: there is none, or there are several.
+    """
+    actions = build_actions(_merge(home, _read(home), kit_id))
+    return actions[_find_opening(actions, name)]
+
+
+def _find_opening(actions: Mapping[str, Mapping[str, Any]], name: str) -> str:
+    """Return the id of the opening of the one action that `name` stands for."""
+    long_names = {opening: long_name(row["id"], opening) for opening, row in actions.items()}
+    found = [
+        opening
+        for opening, row in actions.items()
+        if name.lower() in (row["id"].lower(), long_names[opening].lower())
+    ]
+    if not found:
+        raise InputError(f"there is no corrective action '{name}'", hint=LIST_ALL)
+    if len(found) > 1:
+        choices = (f"{long_names[each]} ({one_line(actions[each]['title'])})" for each in found)
+        raise InputError(
+            f"{len(found)} corrective actions have the id {name}; nothing was changed",
+            hint=f"Name one of them: {' or '.join(choices)}.",
+        )
+    return found[0]
+
+
+def change_action(
+    home: Path, name: str, status: str, note: str, at: str, *, by: str = "", kit_id: str = ""
+) -> dict[str, Any]:
+    """Change the status of the corrective action `name`, and return the action.
 
     The change is also added to its history.
 
@@ -123,12 +228,33 @@ def change_action(home: Path, name: str, status: str, note: str, at: str) -> dic
     if status not in STATES:
         raise InputError(f"'{status}' is none of: {', '.join(STATES)}")
     with _edit_file(home) as sections:
-        action = find_action(sections["actions"], name)
-        if action["status"] == status:
+        entries = _merge(home, sections, kit_id)
+        actions = build_actions(entries)
+        opening_id = _find_opening(actions, name)
+        if actions[opening_id]["status"] == status:
             raise InputError(f"{name} is {status} already; nothing was changed")
-        action["status"] = status
-        action["history"] = [*action["history"], {"at": at, "status": status, "note": note}]
-    return action
+        change = {"at": at, "status": status, "note": note, "by": by}
+        earlier = [entry for entry in entries if entry.action == opening_id]
+        row = _own_row(sections, next(entry for entry in earlier if entry.id == opening_id))
+        row.update(status=status, history=[*row["history"], _put_after(change, earlier)])
+    return find_action(home, long_name(row["id"], opening_id), kit_id)
+
+
+def _own_row(sections: _Sections, opening: Entry) -> dict[str, Any]:
+    """Return this machine's row of an action. One is added for an action of another machine."""
+    for row in sections["actions"]:
+        if split_action(row)[0].id == opening.id:
+            return row
+    first = {"at": opening.at, "status": OPEN, "note": "", "by": opening.by}
+    sections["actions"].append({**opening.fields, KIT: opening.kit, "history": [first]})
+    return sections["actions"][-1]
+
+
+def _put_after(row: Mapping[str, Any], earlier: Sequence[Entry]) -> dict[str, Any]:
+    """Return a new row so that it follows these entries, whatever the clocks have shown."""
+    latest_ms = max((entry.order_ms for entry in earlier), default=0)
+    is_in_order = (instant_ms(row["at"]) or 0) > latest_ms
+    return dict(row) if is_in_order else {**row, AFTER: latest_ms}
 
 
 def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) -> None:
@@ -143,7 +269,7 @@ def change_task(home: Path, task: Mapping[str, str], change: Mapping[str, str]) 
         tasks = sections.setdefault("tasks", [])
         if all(row["id"] != task["id"] for row in tasks):
             tasks.append({**task, "history": []})
-        row = find_action(tasks, task["id"])
+        row = next(row for row in tasks if row["id"] == task["id"])
         row.update(task, status=change["status"], history=[*row["history"], dict(change)])
 
 
@@ -154,7 +280,8 @@ def review_run(home: Path, run: RunId, by: str, note: str, at: str) -> dict[str,
         InputError: the run already has corrective actions.
     """
     with _edit_file(home) as sections:
-        action_ids = [str(row["id"]) for row in sections["actions"] if row.get("run") == run]
+        actions = build_actions(_merge(home, sections)).values()
+        action_ids = [row["name"] for row in actions if row.get("run") == run]
         if action_ids:
             raise InputError(f"{run} showed {', '.join(action_ids)}; nothing was recorded")
         review = {"run": str(run), "by": by, "note": note, "at": at}
@@ -171,54 +298,58 @@ def add_details(home: Path, run: str, details: Mapping[str, object], by: str, at
     ]
     if rows:
         with _edit_file(home) as sections:
-            sections.setdefault("details", []).extend(rows)
+            earlier = [each for each in _merge(home, sections) if each.fields.get("run") == run]
+            sections.setdefault("details", []).extend(_put_after(row, earlier) for row in rows)
+
+
+def _read_all_details(home: Path) -> list[dict[str, Any]]:
+    own = split_rows(EntryKind.DETAIL, _read(home).get("details", []))
+    signed = (entry for entry in read_signed_entries(home) if entry.kind is EntryKind.DETAIL)
+    return list_rows(merge_entries([*own, *signed]), EntryKind.DETAIL)
 
 
 def read_details(home: Path, runs: Sequence[str]) -> dict[str, dict[str, Any]]:
     """Return the newest row of each detail of these runs, with its `value`, `by` and `at`."""
-    rows = (row for row in _read(home).get("details", []) if row["run"] in runs)
+    rows = (row for row in _read_all_details(home) if row["run"] in runs)
     return {row["name"]: row for row in rows if row["name"] not in _ADDITIONS}
 
 
 def read_additions(home: Path, runs: Sequence[str]) -> list[dict[str, Any]]:
     """Return the notes and statements that people have added to these runs, the oldest first."""
-    rows = _read(home).get("details", [])
+    rows = _read_all_details(home)
     return [row for row in rows if row["run"] in runs and row["name"] in _ADDITIONS]
 
 
 def read_joins(home: Path) -> list[tuple[RunId, RunId]]:
     """Return a run of the later event and one of the earlier, for each join, the oldest first."""
-    rows = _read(home).get("details", [])
+    rows = _read_all_details(home)
     return [(row["run"], row["value"]) for row in rows if row["name"] == JOINED_EVENT]
-
-
-def find_action(
-    rows: Sequence[dict[str, Any]], name: str, what: str = "corrective action"
-) -> dict[str, Any]:
-    """Return the action or manual task whose id is `name`, ignoring case.
-
-    Raises:
-        InputError: no row has that id. The message calls the row `what`.
-    """
-    for row in rows:
-        if row["id"].lower() == name.lower():
-            return row
-    raise InputError(f"there is no {what} '{name}'", hint="drengine actions list --all")
 
 
 def is_overdue(row: Mapping[str, Any], today: str) -> bool:
     """Whether an action should have been closed before `today` (YYYY-MM-DD)."""
-    return bool(row.get("due")) and row["status"] != "closed" and str(row["due"]) < today
+    return bool(row.get("due")) and row["status"] != CLOSED and str(row["due"]) < today
 
 
-def read_actions_document(home: Path) -> dict[str, Any]:
-    """Return every action and review as one document. Verifiers refuse the file's other lists."""
-    sections = _read(home)
-    return {"schema": SCHEMA, "actions": sections["actions"], "reviews": sections["reviews"]}
+def read_actions_document(home: Path, kit_id: str = "") -> dict[str, Any]:
+    """Return the actions and reviews for a run's evidence. Verifiers refuse any other list.
+
+    Parameters:
+        kit_id: the run's kit, if it has one. The actions of other kits are then left out.
+    """
+    entries = _merge(home, _read(home), kit_id)
+    if kit_id:
+        entries = [
+            entry
+            for entry in entries
+            if entry.kind is not EntryKind.OPENING or entry.kit in ("", kit_id)
+        ]
+    actions = list(build_actions(entries).values())
+    return {"schema": SCHEMA, "actions": actions, "reviews": list_rows(entries, EntryKind.REVIEW)}
 
 
 @contextmanager
-def _edit_file(home: Path) -> Iterator[dict[str, list[dict[str, Any]]]]:
+def _edit_file(home: Path) -> Iterator[_Sections]:
     """Lock `corrective.json` and yield its lists; they are written back unless the block raises.
 
     Raises:

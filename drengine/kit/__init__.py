@@ -25,6 +25,7 @@ verified.
                                other records of runs
     open_work, closures, revocations
                                open tasks, and what operators have closed or accepted
+    team_records               corrective actions, and what people add to a run's record
     format/                    the files, and which signatures count
 
 May import `host` and the packages below it.

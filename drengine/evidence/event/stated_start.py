@@ -13,6 +13,7 @@ from drengine.common.times import typed_ms, utc_ms
 from drengine.estate.recovery.outcome import Reached
 from drengine.evidence.corrective_actions_store import JOINED_EVENT, STATED_START
 from drengine.evidence.event.result import with_unrestored_sources
+from drengine.evidence.facts.corrective_actions import name_person
 from drengine.evidence.facts.times import incident_rto, incident_times
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
 from drengine.evidence.facts.verdict import UNKNOWN_START_REASONS
@@ -95,7 +96,7 @@ def judge_stated_start(
     run_ids = {facts.run for facts in runs}
     rows = [row for row in additions if row["run"] in run_ids]
     statements = [
-        StartStatement(typed_ms(row["value"]), row["by"], utc_ms(row["at"]))
+        StartStatement(typed_ms(row["value"]), name_person(row), utc_ms(row["at"]))
         for row in rows
         if row["name"] == STATED_START
     ]

@@ -6,13 +6,14 @@ contains them.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any
 
 from drengine.common.json_values import count, mapping, objects, text, texts
 from drengine.common.text import one_line
 from drengine.common.times import utc_text
 from drengine.common.traits import Trait
 from drengine.estate.recovery.rows import Health
+from drengine.evidence.entries import CLOSED
 from drengine.evidence.facts.accepted_risks import list_approved_warnings
 from drengine.evidence.facts.deviations import (
     REGION_LOST,
@@ -22,8 +23,6 @@ from drengine.evidence.facts.deviations import (
 )
 from drengine.evidence.facts.types import DeviationFacts, EvidenceFacts
 
-CLOSED: Final = "closed"
-
 
 @dataclass(frozen=True, slots=True)
 class CorrectiveAction:
@@ -31,7 +30,8 @@ class CorrectiveAction:
 
     Attributes:
         run: the run that revealed the problem; empty if none is named.
-        last: the day on which the status last changed, and the note that was made then.
+        last: the day on which the status last changed, who changed it, and their note.
+        flaw: why a later change doesn't count; else empty.
     """
 
     id: str
@@ -43,6 +43,7 @@ class CorrectiveAction:
     status: str
     last: str
     is_overdue: bool
+    flaw: str = ""
 
     @property
     def is_done(self) -> bool:
@@ -207,25 +208,27 @@ def _read_action(row: Mapping[str, Any], last_day: str) -> CorrectiveAction:
         last_day: the date of the run's last record, as `YYYY-MM-DD`.
     """
     history = objects(row.get("history"))
-    last_change = history[-1] if history else {}
+    last_change = next((change for change in reversed(history) if "flaw" not in change), {})
+    person = name_person(last_change)
+    day, note = text(last_change.get("at"))[:10], text(last_change.get("note"))
+    last = (f"{day}, {person}{':' if note else ''}" if person else day, note)
     status, due = text(row.get("status")), text(row.get("due"))
     return CorrectiveAction(
-        id=text(row.get("id")),
+        id=text(row.get("name")) or text(row.get("id")),
         title=text(row.get("title")),
         owner=text(row.get("owner")),
         due=due,
         run=text(row.get("run")),
         lesson=text(row.get("lesson")),
         status=status,
-        last=" ".join(
-            filter(None, (text(last_change.get("at"))[:10], text(last_change.get("note"))))
-        ),
+        last=" ".join(filter(None, last)),
         is_overdue=bool(due) and status != CLOSED and due < last_day,
+        flaw=text(history[-1].get("flaw")) if history else "",
     )
 
 
 def name_person(change: Mapping[str, Any]) -> str:
-    """Return who has changed an action, and who signed if that is someone else; else empty."""
+    """Return who made a change or an addition, and who signed it if that is someone else."""
     by, signer = text(change.get("by")), text(change.get("signed_by"))
     return f"{by} (signed by {signer})" if by and signer not in ("", by) else by
 
@@ -241,7 +244,8 @@ def _read_last_test(row: Mapping[str, Any]) -> LastTest:
 
 def _read_review(row: Mapping[str, Any]) -> NoActionStatement:
     """Parse someone's statement that a run needs no corrective action."""
-    return NoActionStatement(*(text(row.get(name)) for name in ("run", "by", "note", "at")))
+    run, note, at = (text(row.get(name)) for name in ("run", "note", "at"))
+    return NoActionStatement(run, name_person(row), note, at)
 
 
 def group_deviations(facts: EvidenceFacts) -> list[list[DeviationFacts]]:

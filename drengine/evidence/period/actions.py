@@ -5,7 +5,8 @@ from typing import Any
 
 from drengine.common.json_values import objects, text
 from drengine.common.times import instant_ms, utc_text
-from drengine.evidence.facts.corrective_actions import CLOSED, name_person
+from drengine.evidence.entries import CLOSED
+from drengine.evidence.facts.corrective_actions import name_person
 from drengine.evidence.period.period import Period
 from drengine.evidence.period.report import ActionRow
 

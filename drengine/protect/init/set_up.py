@@ -74,6 +74,7 @@ from drengine.protect.storage_safeguards import READ_ADVICE, read_safeguards
 from drengine.runbook.suggest import did_you_mean, quote_text
 lazy from drengine.kit.open import KitUse, open_kit
 lazy from drengine.runs.past_checks.history import HsmHistory
+lazy from drengine.runs.reports.signed_entries import carry_actions, read_kit_entries
 
 _ROLES_FOLDER: Final = "drengine-roles"
 
@@ -372,6 +373,7 @@ def _start_new_kit(setup: Setup) -> None:
     with open_kit(setup.home, old_options, setup.sign_in, KitUse.READ, setup.reporter) as old_kit:
         production_hsm = production_hsm_name(old_kit)
         history = HsmHistory.read_to_carry(old_kit, production_hsm)
+        entries = read_kit_entries(old_kit)
         hsm_names = {production_hsm.lower(), old_kit.content.config.hsm_name.lower()}
         if versions_at_new_address:
             is_interrupted = (
@@ -399,7 +401,9 @@ def _start_new_kit(setup: Setup) -> None:
             new_kit.file = old_kit.file if old_kit.id == new_kit.id else None
             me = _own_identity(setup)
             if old_kit.id != new_kit.id:
-                history.carry_to(new_kit, setup.user.signer(me))
+                signer = setup.user.signer(me)
+                history.carry_to(new_kit, signer)
+                carry_actions(entries, new_kit, signer)
             finish(setup, new_kit, draft, me)
         return
 
@@ -413,6 +417,7 @@ def _start_new_kit(setup: Setup) -> None:
     signer = setup.user.signer(me)
     with _create_with_job_key(setup, address, content, me, signer) as new_kit:
         history.carry_to(new_kit, signer)
+        carry_actions(entries, new_kit, signer)
         finish(setup, new_kit, draft, me)
 
 

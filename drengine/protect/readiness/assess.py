@@ -29,11 +29,11 @@ from drengine.estate.differences.check_snapshot import Protected
 from drengine.estate.inventory import Inventory
 from drengine.estate.recovery.purpose import MARKS_STANDBY, Purpose, purpose_of, steps_that
 from drengine.evidence.corrective_actions_store import (
-    ACCEPTS,
     change_action,
     open_action,
     read_acceptances,
 )
+from drengine.evidence.entries import ACCEPTS
 from drengine.evidence.report.readiness import (
     HsmReadiness,
     ReadinessCheck,
@@ -180,8 +180,9 @@ def accept_findings(
         for finding in hsm_findings:
             at = utc_text(home.clock().now_ms())
             fields = {"title": f"Accepted: {finding.message}", "owner": owner, ACCEPTS: finding.key}
-            row = open_action(home.folder, {**fields, "due": "", "run": "", "lesson": ""}, at)
-            rows.append(change_action(home.folder, row["id"], "closed", note, at))
+            fields |= {"due": "", "run": "", "lesson": ""}
+            row = open_action(home.folder, fields, at, by=owner)
+            rows.append(change_action(home.folder, row["id"], "closed", note, at, by=owner))
     return rows
 
 

@@ -1,17 +1,20 @@
 """Open, list and change corrective actions, and the manual tasks of recoveries."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import asdict, dataclass
 from datetime import date
 from typing import Any
 
-from drengine.common.errors import InputError
+from drengine.common.errors import InputError, UsageError
 from drengine.common.ids import RunId
 from drengine.common.shell import command, split_commands
 from drengine.common.text import format_count
 from drengine.common.times import utc_text
+from drengine.engine.journal.store import JournalStore
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.corrective_actions_store import (
+    LIST_ALL,
     add_details,
     change_action,
     find_action,
@@ -22,7 +25,9 @@ from drengine.evidence.corrective_actions_store import (
 )
 from drengine.evidence.facts.corrective_actions import count_real_deviations
 from drengine.host.home import Home
+from drengine.kit.format.version import OPERATOR
 from drengine.kit.identity import read_identity
+from drengine.kit.kit import Kit
 from drengine.runs.history.task_checklist import CLOSED, PREFIX, Task
 from drengine.runs.history.task_kinds import find_ending
 from drengine.runs.status.command_prefix import add_prefix, task_command, undo_command
@@ -54,31 +59,31 @@ class NewAction:
 
 
 def list_actions(
-    home: Home, tasks: Sequence[Task] = (), *, include_closed: bool = False
+    home: Home, tasks: Sequence[Task] = (), *, include_closed: bool = False, kit: Kit | None = None
 ) -> list[dict[str, Any]]:
     """Return the corrective actions and then the manual tasks, each with `overdue`."""
     today = _now_text(home)[:10]
     return [
         {**row, "overdue": is_overdue(row, today)}
-        for row in (*read_actions(home.folder), *map(_task_row, tasks))
+        for row in (*read_actions(home.folder, _id_of(kit)), *map(_task_row, tasks))
         if include_closed or row["status"] != CLOSED
     ]
 
 
-def is_task_name(name: str) -> bool:
-    """Return whether an id is that of a manual task, and not of a corrective action."""
-    return name.upper().startswith(PREFIX)
-
-
-def get_action(home: Home, tasks: Sequence[Task], name: str) -> dict[str, Any]:
+def get_action(
+    home: Home, tasks: Sequence[Task], name: str, kit: Kit | None = None
+) -> dict[str, Any]:
     """Return one corrective action or manual task with its history.
 
     Raises:
-        InputError: there is none with the id `name`.
+        InputError: none has the id `name`, or several have it.
     """
-    if is_task_name(name):
-        return find_action([_task_row(task) for task in tasks], name, "manual task")
-    return find_action(read_actions(home.folder), name)
+    if not name.upper().startswith(PREFIX):
+        return find_action(home.folder, name, _id_of(kit))
+    for task in tasks:
+        if task.id.lower() == name.lower():
+            return _task_row(task)
+    raise InputError(f"there is no manual task '{name}'", hint=LIST_ALL)
 
 
 def _task_row(task: Task) -> dict[str, Any]:
@@ -86,6 +91,7 @@ def _task_row(task: Task) -> dict[str, Any]:
     record = task.record
     return {
         "id": task.id,
+        "name": task.id,
         "title": record.text,
         "owner": record.owner or "operator",
         "due": "",
@@ -105,7 +111,9 @@ def _task_row(task: Task) -> dict[str, Any]:
     }
 
 
-def add_action(home: Home, action: NewAction, run: RunId | None = None) -> dict[str, Any]:
+def add_action(
+    home: Home, action: NewAction, run: RunId | None = None, kit: Kit | None = None
+) -> dict[str, Any]:
     """Open a corrective action for a problem, which may have been found in `run`."""
     fields = {
         "title": action.title,
@@ -114,7 +122,8 @@ def add_action(home: Home, action: NewAction, run: RunId | None = None) -> dict[
         "run": run or "",
         "lesson": action.lesson,
     }
-    return open_action(home.folder, fields, _now_text(home))
+    kit_id = "" if run else _id_of(kit)
+    return open_action(home.folder, fields, _now_text(home), by=_person(home), kit_id=kit_id)
 
 
 def set_statuses(
@@ -124,8 +133,10 @@ def set_statuses(
     note: str,
     tasks: Sequence[Task],
     change_task: ChangeTask,
+    *,
+    kit: Kit | None = None,
 ) -> list[str]:
-    """Change the status of corrective actions or manual tasks, and return their ids.
+    """Change the status of corrective actions or manual tasks, and return their names.
 
     Parameters:
         note: the reason for the change.
@@ -134,24 +145,46 @@ def set_statuses(
     Raises:
         InputError: the note is blank, or a name is unknown or already has that status. Nothing
             was changed.
+        UsageError: someone who is no operator closes an action of the kit. Nothing was changed.
     """
-    rows = {row["id"]: row for row in (get_action(home, tasks, name) for name in names)}
+    found = {name: get_action(home, tasks, name, kit) for name in names}
+    # An action has a short and a long name, and is changed once even if both are given.
+    typed_names = {row["name"]: name for name, row in found.items()}
+    rows = {name: found[name] for name in typed_names.values()}
     if not note.strip():
         raise InputError("--note must say why; nothing was changed")
-    for name, row in rows.items():
-        if row["status"] == status:
-            raise InputError(f"{name} is {status} already; nothing was changed")
     tasks_by_id = {task.id: task for task in tasks}
+    for row in rows.values():
+        if row["status"] == status:
+            raise InputError(f"{row['name']} is {status} already; nothing was changed")
+        if kit and status == CLOSED and any("signed_by" in change for change in row["history"]):
+            _require_operator(kit, row["name"])
     for name, row in rows.items():
-        if name in tasks_by_id:
-            change_task(tasks_by_id[name], row["title"], status, note)
+        if row["id"] in tasks_by_id:
+            change_task(tasks_by_id[row["id"]], row["title"], status, note)
         else:
-            change_action(home.folder, name, status, note, _now_text(home))
+            at, by = _now_text(home), _person(home)
+            change_action(home.folder, name, status, note, at, by=by, kit_id=_id_of(kit))
     return list(rows)
 
 
-def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, Any]:
+def _require_operator(kit: Kit, name: str) -> None:
+    """Refuse a closure that can never be signed here; only this machine would show it."""
+    me = read_identity(kit.home)
+    if me is None or not kit.content.people.signer_in_role(me.key.keyid, OPERATOR):
+        raise UsageError(
+            f"an operator of the kit must close {name}, and you aren't one; nothing was changed",
+            hint="To see the operators: drengine people",
+        )
+
+
+def record_no_action(
+    home: Home, run: RunId, by: str, note: str, store: JournalStore | None = None
+) -> dict[str, Any]:
     """Record that a run was reviewed and needs no corrective action.
+
+    Parameters:
+        store: has the run, if that may be another machine's.
 
     Raises:
         InputError: `by` or `note` is blank, the run has not ended, or it has deviations.
@@ -160,8 +193,8 @@ def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, An
         raise InputError(
             "--by and --note must say who reviewed the run, and what; nothing was recorded"
         )
-    with home.open() as store:
-        facts = read_sources(store, run).facts()
+    with nullcontext(store) if store else home.open() as runs:
+        facts = read_sources(runs, run).facts()
     if not facts.runs[0].finished:
         raise InputError(f"run {run} is {facts.status}: review it after it has ended")
     if count := count_real_deviations(facts):
@@ -174,8 +207,17 @@ def record_no_action(home: Home, run: RunId, by: str, note: str) -> dict[str, An
 
 def add_to_record(home: Home, run: RunId, details: Mapping[str, object]) -> None:
     """Add details to the record of a run, in this user's name. Empty ones are ignored."""
+    add_details(home.folder, run, details, _person(home), _now_text(home))
+
+
+def _person(home: Home) -> str:
+    """Return the name of the person who has joined here, or else of the system's user."""
     member = read_identity(home)
-    add_details(home.folder, run, details, member.name if member else home.user, _now_text(home))
+    return member.name if member else home.user
+
+
+def _id_of(kit: Kit | None) -> str:
+    return kit.id if kit else ""
 
 
 def _is_date(text: str) -> bool:

@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drengine.common.ids import RunId
+from drengine.common.ids import RunId, root_of
 from drengine.engine.journal.store import JournalStore
 from drengine.evidence.bundle.folder import read_sources, write_evidence
 from drengine.evidence.bundle.scenario import scenario_document
@@ -16,6 +16,7 @@ from drengine.evidence.corrective_actions_store import (
 )
 from drengine.evidence.report.render import render_html
 from drengine.host.home import Home
+from drengine.runs.history.task_closures import kit_of_run
 from drengine.runs.status.notices import closed_tasks
 from drengine.runs.status.result import verdict_of
 from drengine.runs.status.view import read_run
@@ -52,7 +53,7 @@ def actions_document(
     if DRILL_SHORTFALLS in details:
         tests[DRILL_SHORTFALLS] = details[DRILL_SHORTFALLS]["value"]
     return {
-        **read_actions_document(home.folder),
+        **read_actions_document(home.folder, kit_of_run(store, root_of(run)).id),
         "run": str(run),
         # Verifiers that auditors already have refuse a new member at the top level.
         "tests": tests,
