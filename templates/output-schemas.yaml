@@ -699,7 +699,8 @@ objects:
     actions: Action[] - The corrective actions, and then the manual tasks.
     unknown?: string[] - In a list, why it may be incomplete.
   Action:
-    id: string - The id, such as CA-1 for a corrective action.
+    id: string - The id, such as CA-1 for a corrective action. Two machines can have given the same id.
+    name: string - What commands take. It is the id, with a suffix if another action has that id, too.
     title: string - What to do.
     owner: string - Who is responsible.
     due: string - The due date as YYYY-MM-DD; may be empty.
@@ -722,9 +723,10 @@ objects:
     at: string - When it was changed, in UTC.
     status: string - The new status.
     note: string - The reason; may be empty.
-    task?: string - The manual task's id. Like the keys below, only a change of a manual task has it.
+    task?: string - The manual task's id. Like run and record, only a change of a manual task has it.
     run?: string - A run that lists the task.
-    by?: string - The operator who signed the change; empty if it is unsigned.
+    by?: string - Who made the change; empty if no one was recorded, or a manual task's change is unsigned.
+    signed_by?: string - The operator who published a corrective action's change in the kit.
     record?: string - Its file in the kit; empty if it is unsigned.
     flaw?: string - Why the change doesn't count; empty if it counts.
   Review:
