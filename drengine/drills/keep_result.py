@@ -68,10 +68,11 @@ def _as_failed(row: EventRow, failure: str) -> EventRow:
     elif not row.has_failed:
         result = f"failed, although the lab's run ended as {row.result}"
     elif row.end is not EventEnd.FINISHED:
-        result = f"failed: {row.result.removeprefix('failed: ')}"
+        result = f"failed: {row.result}"
     else:
         return row
-    return replace(row, result=result, health=Health.DOWN, has_failed=True)
+    # Its lab is gone, so a drill that has stopped never goes on.
+    return replace(row, result=result, end=EventEnd.FINISHED, health=Health.DOWN, has_failed=True)
 
 
 def _describe_unplayed(request: DrillRequest) -> EventRow:

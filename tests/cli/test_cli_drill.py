@@ -7,13 +7,17 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from support import periods
 from support.schemas import fully_described
 
 from drengine.cli.crash import record_crash
+from drengine.common.errors import StepFailed, UsageError
 from drengine.common.ids import RunId
 from drengine.drills import drill
+from drengine.drills.processes import Terminated
 from drengine.drills.request import DrillRequest
 from drengine.drills.result import DrillResult, KeysBack
 from drengine.drills.shortfalls import Shortfall, ShortfallKind
@@ -21,6 +25,7 @@ from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.event.result import Judgement
 from drengine.evidence.facts.types import ObjectiveFacts
+from drengine.evidence.period.events import EventEnd
 from drengine.lab.commands import INHERITED_VARIABLES
 
 REASONS = ("the run is stopped", "restore: refused\nby the service")
@@ -246,3 +251,63 @@ def test_the_time_of_a_recovery_leaves_out_building_the_lab_and_sealing(
     assert "recovered in 25 min (simulated time)\n" in command("drill").out
     told = command("drill", "-o", "json").document
     assert (told["seconds"], told["run_seconds"]) == (36.1, 21.0)
+
+
+def list_drills(command: Any) -> list[tuple[str, str]]:
+    drills = command("trends", "-o", "json").document["drills"]
+    return [(row["result"], row["health"]) for row in drills]
+
+
+@pytest.mark.parametrize(
+    ("code", "ending", "listed"),
+    [
+        (0, {}, ("passed", "good")),
+        (10, {}, ("failed, although the lab's run ended as passed", "down")),
+        (4, {"result": "not finished", "end": EventEnd.UNFINISHED, "has_failed": True},
+         ("failed: not finished", "down")),
+    ],
+)  # fmt: skip
+def test_a_drill_leaves_its_result(
+    command: Any, monkeypatch: Any, code: int, ending: Any, listed: tuple[str, str]
+) -> None:
+    result = replace(RECOVERED, exit_code=code, row=replace(periods.event(), **ending))
+    monkeypatch.setattr(drill, "run_drill", lambda *_: result)
+    assert command("drill", "-o", "json").code == code
+    assert list_drills(command) == [listed]
+
+
+@pytest.mark.parametrize(
+    ("error", "listed"),
+    [
+        (StepFailed("no lab"), [("failed: no lab", "down")]),
+        (Terminated(2), [("failed: it was interrupted", "down")]),
+        (UsageError("out exists already"), []),
+    ],
+)
+def test_a_drill_that_broke_down_is_listed_but_bad_input_is_not(
+    command: Any, monkeypatch: Any, error: BaseException, listed: list[tuple[str, str]]
+) -> None:
+    monkeypatch.setattr(drill, "run_drill", Mock(side_effect=error))
+    assert command("drill").code
+    assert list_drills(command) == listed
+
+
+def test_a_result_that_cannot_be_stored_does_not_fail_the_drill(
+    command: Any, end_with: Any, home: Path
+) -> None:
+    home.mkdir()
+    (home / "drills").touch()
+    end_with(0)
+    ended = command("drill")
+    assert ended.code == 0
+    assert str(home / "drills") in ended.err
+
+
+def test_a_damaged_result_is_named_and_hides_no_other(
+    command: Any, end_with: Any, home: Path
+) -> None:
+    end_with(0)
+    command("drill")
+    (home / "drills" / "r-damaged.json").write_text('{"health": "good"}')
+    assert len(list_drills(command)) == 1
+    assert "r-damaged.json" in command("trends").err

@@ -12,7 +12,9 @@ from support import launcher
 from support.checked_estate import checked_estate
 from support.schemas import fully_described
 
+from drengine.host.home import Home
 from drengine.lab import commands, estatefile
+from drengine.protect.period.drills import read_drills
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500)]
 
@@ -66,6 +68,10 @@ def test_each_loss_is_played_with_the_option_of_recover_and_through_a_geo_restor
     assert result["exit_code"] == 0
     assert all(Path(row["report"]).exists() for row in result["rows"])
     assert list_labs(tmp_path) == []
+    stored, _ = read_drills(Home(tmp_path / "home"))
+    assert {row.subject: (row.recovery_time.actual_ms, row.has_failed) for row in stored} == {
+        row["loss"]: (row["recovered_after_ms"], False) for row in result["rows"]
+    }
 
 
 @pytest.mark.long

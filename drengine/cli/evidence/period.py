@@ -28,7 +28,7 @@ from drengine.runs.status.board import HEALTH_SYMBOLS
 lazy from drengine.protect.period.package import write_period_package
 
 _SCHEMA: Final = "drengine/period/v1"
-_SCREEN_ROWS: Final = 29  # the prompt takes the last of 30
+_SCREEN_ROWS: Final = 27  # of 30; the prompt and the notices on standard error need the others
 _SCREEN_COLUMNS: Final = 100
 _LABEL_COLUMNS: Final = 16
 

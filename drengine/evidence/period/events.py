@@ -9,6 +9,7 @@ import msgspec
 
 from drengine.common.ids import RunId
 from drengine.common.json_values import text
+from drengine.engine.state.run import StepStatus
 from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.estate.recovery.purpose import needs_protection
 from drengine.estate.recovery.rows import Health
@@ -22,6 +23,7 @@ from drengine.evidence.report.deviations import happenings_of
 from drengine.runbook.types.runbook import RunClass
 
 CANCELLED_EARLY: Final = "cancelled before any request"
+_FAILURES: Final = (StepStatus.FAILED, StepStatus.REFUSED)
 _SUBJECT_INPUTS: Final = (
     *("source_hsm", "hsm", "vault", "first_vault", "source_instance", "target_hsm", "region"),
 )
@@ -36,7 +38,7 @@ class EventCategory(StrEnum):
 
 
 class EventEnd(StrEnum):
-    """How far an event came."""
+    """How far an event came. One that has finished may have failed."""
 
     FINISHED = "finished"
     CANCELLED = "cancelled"
@@ -176,7 +178,7 @@ def describe_event(
         recovery_time=_measure_recovery(runs, judgement),
         backup_age=Measured.of_objective(judgement.rpo or main.rpo),
         deviations=sum(len(happenings_of(facts)) for facts in runs),
-        cancelled_runs=sum(facts.is_cancelled for facts in runs),
+        cancelled_runs=sum(map(_was_called_off, runs)),
         stated_start=str(judge_stated_start(runs, additions) or ""),
         reservation=judgement.reservation,
         verdict=main.verdict,
@@ -193,7 +195,7 @@ def describe_event(
             recovery_time=Measured(None, row.recovery_time.target_ms, Reached.NOT_YET),
         )
     # A real loss stays "not recovered", however early its recovery was cancelled.
-    is_unplayed = all(facts.is_cancelled and not facts.sends for facts in runs)
+    is_unplayed = all(_was_called_off(facts) and not facts.sends for facts in runs)
     if is_unplayed and row.category is not EventCategory.INCIDENT:
         return replace(row, result=CANCELLED_EARLY)
     return row
@@ -218,7 +220,16 @@ def _find_category(main: EvidenceFacts) -> EventCategory:
 def _find_end(main: EvidenceFacts, judgement: Judgement) -> EventEnd:
     if main.status == "finished" or judgement.is_repaired:
         return EventEnd.FINISHED
-    return EventEnd.CANCELLED if main.is_cancelled else EventEnd.UNFINISHED
+    if not main.is_cancelled:
+        return EventEnd.UNFINISHED
+    return EventEnd.CANCELLED if _was_called_off(main) else EventEnd.FINISHED
+
+
+def _was_called_off(facts: EvidenceFacts) -> bool:
+    """Whether a run was cancelled. A test that was cleaned up after a failed step has failed."""
+    has_failed_step = any(step.action and step.status in _FAILURES for step in facts.steps)
+    is_failed_test = has_failed_step and facts.run_class != RunClass.INCIDENT
+    return facts.is_cancelled and not is_failed_test
 
 
 def _name_subject(main: EvidenceFacts) -> str:

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId
-from drengine.engine.journal.store import JournalStore
 from drengine.estate.recovery.backup_restore import RestoreOutcome
 from drengine.estate.recovery.restore_history import RunRestore
 from drengine.evidence.controls.coverage import Coverage
@@ -22,6 +21,7 @@ from drengine.kit.run_link import kit_link
 from drengine.protect.period.checks import read_checks
 from drengine.protect.period.drills import read_drills
 from drengine.protect.period.read_events import EventReader
+from drengine.recover.incident.index import Index
 from drengine.recover.incident.task_list import TaskList, list_tasks
 from drengine.runs.history.restores import find_run_restore
 from drengine.runs.history.task_closures import kit_of_run
@@ -34,7 +34,7 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
     Parameters:
         frameworks: the result of `choose_frameworks`.
     """
-    home, kit, store = task_list.home, task_list.kit, task_list.index.store
+    home, kit = task_list.home, task_list.kit
     now_ms = home.clock().now_ms()
     reader = EventReader(home, task_list.index, task_list.reporter)
     events, outside_kit = _split_by_kit(task_list, reader.list_events(), period)
@@ -46,7 +46,7 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
         document = read_actions_document(home.folder) | {"actions": actions}
     coverage = Coverage(frameworks)
     rows, continued = [], []
-    for row, runs, _ in reader.read(_drop_ended_before(store, events, period)):
+    for row, runs, _ in reader.read(_drop_ended_before(task_list.index, events, period)):
         if row.began_ms in period:
             rows.append(row)
             coverage.add(runs, document)
@@ -111,20 +111,24 @@ def _belongs_to_kit(task_list: TaskList, run: RunId) -> bool:
         return True  # reading its facts then names it as damaged
 
 
-def _drop_ended_before(store: JournalStore, events: Sequence[Event], period: Period) -> list[Event]:
+def _drop_ended_before(index: Index, events: Sequence[Event], period: Period) -> list[Event]:
     """Return the events that may reach into the period, by their runs' last records alone."""
-    listed = {row.run: row for row in store.roots(routine=False)}
+    listed = {row.run: row for row in index.store.roots(routine=False)}
+
+    def has_ended_before(run: RunId) -> bool:
+        row = listed[run]
+        # The listing doesn't have the status of a run that is read from the kit.
+        is_over = index.copies.heads[run].is_over if index.is_elsewhere(run) else row.is_over
+        try:
+            return is_over and index.store.record(run, row.head.seq).at_ms < period.start_ms
+        except DrError:
+            return False
 
     def may_go_on(event: Event) -> bool:
-        rows = [listed[run] for run in event.run_ids()]
-        if not all(row.is_over for row in rows) or event.main_run.role is EventRole.CATCH_UP:
-            return True
-        try:
-            return any(store.record(row.run, row.head.seq).at_ms >= period.start_ms for row in rows)
-        except DrError:
-            return True
+        awaits_takeover = event.main_run.role is EventRole.CATCH_UP
+        return awaits_takeover or not all(map(has_ended_before, event.run_ids()))
 
-    return [event for event in events if event.runs[0].created_ms in period or may_go_on(event)]
+    return list(filter(may_go_on, events))
 
 
 def _find_last_restore(

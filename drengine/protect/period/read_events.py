@@ -21,6 +21,7 @@ from drengine.kit.options import KitOptions
 from drengine.recover.incident.index import Index, open_index, read_history
 from drengine.runs.history.events import list_events
 from drengine.runs.history.home_runs import is_scheduled
+from drengine.runs.reports.shared_records import fetch_records
 
 _EVENTS_PER_NOTICE: Final = 20
 
@@ -93,6 +94,8 @@ def open_history(home: Home, options: KitOptions, reporter: Reporter) -> Iterato
     with read_kit(home, options, reporter, reads_history=True) as reading:
         if reading.error:
             reporter.warning(f"⚠ The kit isn't used: {reading.why_unknown}")
+        if reading.kit:
+            fetch_records(reading.kit)
         with open_index(home, read_history(reading.kit) if reading.kit else None) as index:
             for line in index.copies.describe_unreadable():
                 reporter.warning(f"⚠ {line}")

@@ -75,6 +75,15 @@ def share_records(kit: Kit, access: KitAccess, reporter: Reporter) -> None:
         )
 
 
+def fetch_records(kit: Kit) -> None:
+    """Get the kit's actions and additions, and publish nothing. A failure is only a warning."""
+    try:
+        with kit.home.open(only_reads=True) as store:
+            _fetch(_Ownership(kit, store))
+    except DrError as error:
+        kit.reporter.warning(f"⚠ Other machines' additions may be missing: {error.message}")
+
+
 def _sign(
     owner: _Ownership, entries: Sequence[Entry], access: KitAccess, reporter: Reporter
 ) -> None:

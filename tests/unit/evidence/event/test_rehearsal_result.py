@@ -11,12 +11,15 @@ from drengine.estate.recovery.backup_proof import BACKUP_PROOF, BackupProof, New
 from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.controls import supports_of
+from drengine.evidence.event.identity import Event, EventRole, EventRun
 from drengine.evidence.event.result import judge_run
 from drengine.evidence.facts.rehearsal import NO_SWITCH
+from drengine.evidence.period.events import CANCELLED_EARLY, describe_event
 from drengine.evidence.report.compare import scenarios_of
 from drengine.evidence.report.exports import junit_of
 from drengine.evidence.report.render import describe_verdict
 from drengine.evidence.report.run_paragraph import summary_of
+from drengine.runbook.types.runbook import RunClass
 
 ACTIONS = {
     "restore": "hsm.restore",
@@ -149,3 +152,30 @@ def test_a_cancelled_rehearsal_names_the_cause_and_shows_no_time(begin, collect_
     assert (judgement.is_down, judgement.recovery_ms) == (True, None)
     assert "no custodians" in dict(judgement.remarks)["Cause"]
     assert judgement.rehearsal["is_restored"] is False
+
+
+def describe(facts):
+    member = EventRun(facts.run, EventRole.OTHER, facts.created.at_ms)
+    return describe_event(Event(facts.run, [member], RunClass.DRILL, facts.is_lab), [facts])
+
+
+def test_the_row_of_a_rehearsal_has_passed_without_being_protected_again(rehearse):
+    row = describe(rehearse())
+    assert (row.category, row.headline, row.health) == ("test", "rehearsal passed", Health.GOOD)
+    assert (row.recovery_time.actual_ms, row.recovery_time.is_for_keys) == (31 * MINUTE, True)
+    assert row.backup_age.actual_ms == 360 * MINUTE
+
+
+@pytest.mark.parametrize(
+    ("has_failed_step", "expected"),
+    [(False, ("cancelled", 1, CANCELLED_EARLY)), (True, ("finished", 0, "rehearsal not passed"))],
+)
+def test_a_rehearsal_that_ended_after_a_failed_step_was_not_called_off(
+    begin, collect_facts, has_failed_step, expected
+):
+    story = begin()
+    if has_failed_step:
+        story.begin("restore")
+        story.say(R.STEP_FAILED, "restore", error={"message": "the backup is damaged"})
+    row = describe(collect_facts(story.say(R.RUN_CANCELLED, reason="enough")))
+    assert (row.end, row.cancelled_runs, row.result) == expected
