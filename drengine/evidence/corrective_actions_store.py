@@ -7,8 +7,9 @@ The readers also return what operators have signed in a kit, as `share_records` 
 it. No guard may use those. `read_acceptances`, which guards do use, reads only this machine's file.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -103,9 +104,13 @@ def read_signed_entries(home: Path, kit_id: str = "") -> list[Entry]:
             continue
         # A damaged file is written again from the signed records.
         with suppress(OSError, ValueError, KeyError, TypeError):
-            rows = parse_strict(decode_text(file.read_bytes()))
-            entries += [read_entry(row, **row["origin"]) for row in rows]
+            entries += _parse_signed(file.read_bytes())
     return entries
+
+
+@lru_cache(maxsize=4)  # a period's report reads them once for each event
+def _parse_signed(data: bytes) -> tuple[Entry, ...]:
+    return tuple(read_entry(row, **row["origin"]) for row in parse_strict(decode_text(data)))
 
 
 def keep_signed_entries(home: Path, kit_id: str, entries: Sequence[Entry]) -> None:
@@ -331,18 +336,23 @@ def is_overdue(row: Mapping[str, Any], today: str) -> bool:
     return bool(row.get("due")) and row["status"] != CLOSED and str(row["due"]) < today
 
 
-def read_actions_document(home: Path, kit_id: str = "") -> dict[str, Any]:
+def read_actions_document(
+    home: Path, kit_id: str = "", kept_ids: Collection[str] = ()
+) -> dict[str, Any]:
     """Return the actions and reviews for a run's evidence. Verifiers refuse any other list.
 
     Parameters:
         kit_id: the run's kit, if it has one. The actions of other kits are then left out.
+        kept_ids: actions of this machine that are listed anyway.
     """
     entries = _merge(home, _read(home), kit_id)
     if kit_id:
         entries = [
             entry
             for entry in entries
-            if entry.kind is not EntryKind.OPENING or entry.kit in ("", kit_id)
+            if entry.kind is not EntryKind.OPENING
+            or entry.kit in ("", kit_id)
+            or entry.fields.get("id") in kept_ids
         ]
     actions = list(build_actions(entries).values())
     return {"schema": SCHEMA, "actions": actions, "reviews": list_rows(entries, EntryKind.REVIEW)}

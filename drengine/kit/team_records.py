@@ -3,7 +3,7 @@
 `evidence/entries` says what they mean.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -41,14 +41,15 @@ def read_team_records(kit: Kit, unread: dict[str, str]) -> Iterator[KitRecord]:
             yield record
 
 
-def upload_team_records(kit: Kit) -> bool:
+def upload_team_records(kit: Kit, unread: Collection[str]) -> bool:
     """Upload the records that this machine has and the kit lacks; return whether it has all.
 
-    These are the new ones, and any that someone has deleted from the kit.
+    These are the new ones, and any that someone has deleted from the kit, except the `unread`.
     """
     for folder in (ACTIONS, ADDITIONS) if kit.problem is None else ():
         with suppress(KitUnavailable):  # `flush` finds the outage
-            for name in set(kit.local.files.names(folder)) - set(kit.storage.names(folder)):
+            valid = set(kit.local.files.names(folder)).difference(unread)
+            for name in valid.difference(kit.storage.names(folder)):
                 kit.put_file(name, kit.read_unverified(name) or b"")
     outbox = kit.local.outbox
     return not any((*outbox.names(ACTIONS), *outbox.names(ADDITIONS))) or kit.flush()

@@ -29,8 +29,8 @@ from drengine.runs.status.view import read_run
 
 _IS_SEALED: Final = "The run is sealed."
 _ONLY_IN_RECORD: Final = (
-    "This is only in the unsigned record on this machine. No existing package or sign-off"
-    " has it: for that, write a new package here, and have it signed off."
+    "This is only in the record. With a kit, an operator's next 'drengine report' here shares it."
+    " No existing package or sign-off has it: write a new package, and have that signed off."
 )
 
 

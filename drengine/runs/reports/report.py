@@ -1,5 +1,6 @@
 """Write the report and the evidence folder of a run."""
 
+from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -43,9 +44,17 @@ def report_page(home: Home, store: JournalStore, run: RunId) -> str:
 
 
 def actions_document(
-    home: Home, store: JournalStore, run: RunId, test_every_ms: int | None = None
+    home: Home,
+    store: JournalStore,
+    run: RunId,
+    test_every_ms: int | None = None,
+    kept_ids: Collection[str] = (),
 ) -> dict[str, Any]:
-    """Return the content of `actions.json`: corrective actions, and tests of the run's scenario."""
+    """Return the content of `actions.json`: corrective actions, and tests of the run's scenario.
+
+    Parameters:
+        kept_ids: the actions that are open in the previous bundle. None of them may disappear.
+    """
     details = read_details(home.folder, [run])
     if test_every_ms is None:
         test_every_ms = details.get(TEST_EVERY, {}).get("value")
@@ -53,7 +62,7 @@ def actions_document(
     if DRILL_SHORTFALLS in details:
         tests[DRILL_SHORTFALLS] = details[DRILL_SHORTFALLS]["value"]
     return {
-        **read_actions_document(home.folder, kit_of_run(store, root_of(run)).id),
+        **read_actions_document(home.folder, kit_of_run(store, root_of(run)).id, kept_ids),
         "run": str(run),
         # Verifiers that auditors already have refuse a new member at the top level.
         "tests": tests,

@@ -9,8 +9,9 @@ from drengine.common.errors import DrError, InputError
 from drengine.common.ids import RunId
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.state.notes import SEALED
+from drengine.engine.trust.dsse import parse_json
 from drengine.engine.trust.signatures import Signer
-from drengine.evidence.bundle.previous import read_earlier
+from drengine.evidence.bundle.previous import open_actions, read_earlier
 from drengine.evidence.bundle.seal import LostDocuments, SealRequest
 from drengine.evidence.bundle.seal import seal as write_bundle
 from drengine.evidence.bundle.timestamps import stored_checkpoints
@@ -71,13 +72,14 @@ def seal_from(
     home: Home, store: JournalStore, run: RunId, signer: Signer, out: Path, options: SealOptions
 ) -> Path:
     """Like `seal`, but only read the run, so that `store` can have another machine's copy."""
+    link, open_ids = _read_previous(options.previous) if options.previous else (None, [])
     request = SealRequest(
         run=run,
         out=out,
         signer=signer,
         with_pdf=options.pdf,
-        previous=_link_to_previous(options.previous) if options.previous else None,
-        actions=actions_document(home, store, run, options.test_every_ms),
+        previous=link,
+        actions=actions_document(home, store, run, options.test_every_ms, open_ids),
         checkpoints=stored_checkpoints(store, run),
         without=LostDocuments(options.without, f"operator:{home.user}", options.reason),
     )
@@ -100,15 +102,16 @@ def _record_notes_before_seal(
         reporter.warning(f"⚠ submitted notes may be missing in the bundle: {error.message}")
 
 
-def _link_to_previous(previous: Path) -> JsonObject:
-    """Return the run and the manifest's digest of the previous bundle.
+def _read_previous(previous: Path) -> tuple[JsonObject, list[str]]:
+    """Return the previous bundle's run and manifest digest, and the ids of its open actions.
 
     Raises:
         InputError: the folder is not a sealed bundle.
     """
     try:
         bundle = read_earlier(previous, None)
-        return {"run": str(bundle.manifest["run"]), "manifest_sha256": bundle.manifest_sha256}
+        link = {"run": str(bundle.manifest["run"]), "manifest_sha256": bundle.manifest_sha256}
+        return link, list(open_actions(parse_json(bundle.actions)))
     except (OSError, ValueError, KeyError) as error:
         raise InputError(
             f"--previous {previous}: it is not a sealed bundle ({error}); nothing was sealed"

@@ -61,7 +61,7 @@ def share_records(kit: Kit, access: KitAccess, reporter: Reporter) -> None:
             signed = _fetch(owner)
             if unsigned := owner.list_unsigned(read_own_entries(kit.home.folder), signed):
                 _sign(owner, unsigned, access, reporter)
-        if not upload_team_records(kit):
+        if not upload_team_records(kit, signed.unread):
             again = command(t"drengine actions list --kit {kit.address}")
             reporter.notice_once(
                 f"actions for {kit.id}",
