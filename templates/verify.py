@@ -1971,7 +1971,7 @@ def why_not_trusted(person, key, issued, manifest):
         return "the trust folder does not know its key, so that its signature was not checked"
     if "revoked" in key:
         return "its key was revoked, and nothing shows that it signed before"
-    is_played = manifest and manifest["lab"] and manifest["class"] == "drill"
+    is_played = manifest and manifest.get("lab") and manifest["class"] == "drill"
     if person.get("simulated") and not is_played:
         return f"{person['name']} is played by drills; this is no drill in a lab"
     return out_of_time(key, issued)

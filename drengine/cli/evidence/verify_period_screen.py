@@ -10,7 +10,7 @@ from drengine.evidence.operations.period_package import PeriodCheck
 from drengine.evidence.period.checks import BackupDay
 from drengine.evidence.period.events import EventRow
 
-_MOST_EVENTS: Final = 3
+_MOST_NAMED: Final = 3
 
 
 def describe_period_result(check: PeriodCheck) -> Iterator[str]:
@@ -31,12 +31,14 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
         f"  Daily checks{lab}: a backup on {taken} of {format_count(len(checks.days), 'day')};"
         f" {format_count(len(checks.findings), 'finding')}, {open_findings} still open."
     )
-    for event, doubts in list(notes.doubts.items())[:_MOST_EVENTS]:
+    for event, doubts in list(notes.doubts.items())[:_MOST_NAMED]:
         yield f"⚠ Not verified, so you rely on the signer: {event} ({shorten(doubts[0], 200)})."
-    if len(notes.doubts) > _MOST_EVENTS:
-        more = format_count(len(notes.doubts) - _MOST_EVENTS, "more event")
+    if len(notes.doubts) > _MOST_NAMED:
+        more = format_count(len(notes.doubts) - _MOST_NAMED, "more event")
         yield f"⚠ Not verified: {more} (-o json lists all)."
-    yield from (f"⚠ {doubt[0].upper()}{doubt[1:]}." for doubt in check.check_doubts[:1])
+    yield from (f"⚠ {doubt[0].upper()}{doubt[1:]}." for doubt in check.check_doubts[:_MOST_NAMED])
+    if len(check.check_doubts) > _MOST_NAMED:
+        yield "⚠ More daily checks aren't verified (-o json lists all)."
     if notes.unsigned:
         yield f"⚠ Approvals aren't signed, so nothing proves who approved: {_name(notes.unsigned)}."
     if notes.break_glass:
@@ -68,5 +70,5 @@ def _count_events(rows: Sequence[EventRow]) -> str:
 
 
 def _name(ids: Sequence[str]) -> str:
-    more = f" and {len(ids) - _MOST_EVENTS} more" if len(ids) > _MOST_EVENTS else ""
-    return ", ".join(ids[:_MOST_EVENTS]) + more
+    more = f" and {len(ids) - _MOST_NAMED} more" if len(ids) > _MOST_NAMED else ""
+    return ", ".join(ids[:_MOST_NAMED]) + more

@@ -12,8 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
+from drengine.common.errors import UsageError
 from drengine.common.files import read_bounded
-from drengine.common.text import format_duration, shorten
+from drengine.common.text import format_count, format_duration, shorten
 from drengine.common.times import utc_ms
 from drengine.engine.journal.verify import Problem
 from drengine.engine.trust.trust_folder import Trust
@@ -35,7 +36,7 @@ from drengine.evidence.operations.verify import break_glass_uses
 from drengine.evidence.period.events import EventRow, describe_event
 from drengine.evidence.period.period import parse_period
 from drengine.evidence.period.report import PeriodReport
-from drengine.evidence.period.signed_checks import verify_checks
+from drengine.evidence.period.signed_checks import VerifiedChecks, verify_checks
 
 _STABLE_COLUMNS: Final = (
     *("event", "where", "category", "began", "end", "has_failed", "runs"),
@@ -68,7 +69,7 @@ class PeriodCheck:
 
     Attributes:
         report: with the rows and checks that follow from the package's evidence.
-        check_doubts: why the trust folder doesn't vouch for some daily checks.
+        check_doubts: why only the package's signer vouches for some daily checks.
     """
 
     signed: SignedPackage
@@ -100,12 +101,7 @@ def verify_period(
     stated = PeriodReport.from_json(json.loads(_read(package, REPORT_JSON)))
     events = msgspec.convert(statement["events"], list[PackagedEvent])
     require_listed_evidence(package.files, (row for event in events for row in event.evidence))
-    issued_ms = utc_ms(statement["issued"])
-    if (statement["period"], issued_ms) != (
-        stated.period.name,
-        stated.written_ms,
-    ):
-        raise ValueError(f"{REPORT_JSON} has another period or date than the statement")
+    _require_stated_period(statement, stated)
 
     notes = EventNotes()
     rows, problems = _recompute_rows(package.folder, events, trust, notes)
@@ -135,11 +131,22 @@ def verify_period(
     problems += _compare_figures(STATEMENT, statement["figures"], report)
     problems += _compare_figures(REPORT_JSON, list_figures(stated), report)
     problems = problems or list(_compare_files(package, statement["build"], report, events))
-    return problems or PeriodCheck(signed, report, notes, checks.doubts)
+    return problems or PeriodCheck(signed, report, notes, _list_check_doubts(checks))
 
 
 def _read(package: OpenPackage, name: str) -> bytes:
     return read_bounded(package.files[name], MAX_DOCUMENT_BYTES)
+
+
+def _require_stated_period(statement: Mapping[str, Any], report: PeriodReport) -> None:
+    """Raise `ValueError` unless a report has the statement's date, and its period's days."""
+    issued_ms = utc_ms(statement["issued"])
+    try:
+        period = parse_period(statement["period"], issued_ms)
+    except UsageError as error:
+        raise ValueError(error.message) from None
+    if (period, issued_ms) != (report.period, report.written_ms):
+        raise ValueError(f"{REPORT_JSON} has another period or date than the statement")
 
 
 def _recompute_rows(
@@ -167,11 +174,21 @@ def _recompute_rows(
     return rows, problems
 
 
+def _list_check_doubts(checks: VerifiedChecks) -> list[str]:
+    doubts = list(checks.doubts)
+    if checks.unsigned:
+        count = format_count(checks.unsigned, "daily check has", "daily checks have")
+        doubts.append(f"{count} no signature, so you rely on the package's signer")
+    # The checks without a signature are among those whose findings were derived.
+    if (derived := checks.summary.derived_checks - checks.unsigned) > 0:
+        count = format_count(derived, "daily check")
+        doubts.append(f"for the findings of {count} of an earlier release, you rely on the signer")
+    return doubts
+
+
 def _find_misplaced_events(report: PeriodReport) -> Iterator[Problem]:
     """Yield each event that isn't the period's, and each run that is counted twice."""
     period = report.period
-    if parse_period(period.name, report.written_ms) != period:
-        yield Problem(REPORT_JSON, f"its days aren't those of {period.name}")
     for row in report.events:
         if row.began_ms not in period:
             yield Problem(row.id, f"didn't begin in {period.name}")
@@ -218,4 +235,7 @@ def _compare_files(
 
 def _read_figures(table: bytes) -> list[list[str | None]]:
     rows = csv.DictReader(io.StringIO(table.decode("utf-8-sig"), newline=""))
-    return [[row.get(name) for name in _STABLE_COLUMNS] for row in rows]
+    try:
+        return [[row.get(name) for name in _STABLE_COLUMNS] for row in rows]
+    except csv.Error as error:
+        raise ValueError(f"{EVENTS_CSV} can't be read: {error}") from None
