@@ -180,7 +180,10 @@ def fetch_bundles(kit: Kit, runs: Collection[RunId]) -> None:
                     originals[seal.manifest] = bundle
             except (DrError, OSError, *MALFORMED_INPUT_ERRORS) as error:
                 if kit.problem is None:  # an outage has had its warning
-                    kit.reporter.warning(f"⚠ A bundle of {run} in the kit isn't used: {error}.")
+                    kit.reporter.warning(
+                        f"⚠ A bundle of {run} in the kit isn't used: {error}."
+                        " 'drengine explain kit' says how to repair a kit."
+                    )
 
 
 def _fetch(

@@ -7,6 +7,7 @@ finds what an outage, a crash or an earlier release has left.
 import json
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 
 from drengine.common.canonical_json import digest, sha256_hex
 from drengine.common.errors import DrError
@@ -21,6 +22,7 @@ from drengine.kit.format.version import OPERATOR
 from drengine.kit.identity import read_identity
 from drengine.kit.journals import CopyHead, holder_rank, kit_runs, newest_head
 from drengine.kit.kit import Kit, silent_view
+from drengine.kit.options import FoundBy
 from drengine.kit.run_link import kit_link
 from drengine.kit.seals import read_seals
 from drengine.kit.storage import Folder
@@ -74,6 +76,8 @@ def _publish_runs(kit: Kit, access: KitAccess, reporter: Reporter) -> None:
     count = format_count(len({*runs, *(bundle.run for bundle in bundles)}), "run")
     reporter.notice_once("publishing", f"Publishing the evidence of {count} to the kit.")
     signer = operator_signer(kit, access)
+    # A run remembers the address that its kit had then.
+    access = replace(access, options=access.options.for_address(kit.address, FoundBy.RUN))
     for run in runs:
         with _warning_on_failure(reporter, f"Run {run}"), kit.home.open() as store:
             copy_to_kit(kit.home, store, run, access, SILENT)
@@ -88,7 +92,7 @@ def _lacks_ended_run(kit: Kit, store: JournalStore, row: RunRow, head: CopyHead 
     A run that was imported, or that an unverified person drove, waits for `journal copy`: an
     operator must decide to vouch for it.
     """
-    if head and head.is_over and _has_last_record(head, row):
+    if head and _is_complete(head, row):
         return False
     if _find_kit_id(store, row.run) != kit.id:
         return False
@@ -101,11 +105,13 @@ def _lacks_ended_run(kit: Kit, store: JournalStore, row: RunRow, head: CopyHead 
         return True
     if holder_rank(head.holder) > holder_rank(state.holder):
         return False
-    return not (head.is_over and _has_last_record(newest_head(kit, head), row))
+    return not (head.is_over and _is_complete(newest_head(kit, head), row))
 
 
-def _has_last_record(head: CopyHead, row: RunRow) -> bool:
-    return row.run in head.chains and head.chains[row.run][0] >= row.head.seq
+def _is_complete(head: CopyHead, row: RunRow) -> bool:
+    """Return whether a current key has signed a copy with an ended run's last record."""
+    has_last_record = row.run in head.chains and head.chains[row.run][0] >= row.head.seq
+    return has_last_record and head.is_over and not head.is_retired
 
 
 def _find_kit_id(store: JournalStore, run: RunId) -> str:

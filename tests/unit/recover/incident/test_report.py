@@ -227,7 +227,7 @@ def test_a_second_machine_writes_the_report_from_the_kit_and_calls_nothing_seale
     here, there = incident_home.folder(), incident_home.folder(*kit, name="owner")
     for element in ("result", "counts", "open-tasks", "losses"):
         assert report_text(there, element) == report_text(here, element)
-    assert report_text(there, "evidence").count("sealed bundle is made on the machine of olga") == 2
+    assert report_text(there, "evidence").count("is on the machine of olga") == 2
     assert "not sealed" not in report_text(there, "evidence")
     assert not incident_home.site.home("owner").has_runs()
     assert "There is no signature" in incident_home.command("verify", there)
