@@ -8,9 +8,12 @@ from drengine.common.errors import DrError
 from drengine.common.ids import RunId
 from drengine.engine.run_state import read_state
 from drengine.engine.trust.signatures import Signer
+from drengine.engine.trust.trust_folder import Trust, read_trust
 from drengine.evidence.bundle.folder import write_evidence
 from drengine.evidence.bundle.incident import RunEvidence
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS
+from drengine.kit.kit import Kit
+from drengine.kit.unpack import trust_folder
 from drengine.recover.incident.bundles import (
     LocalBundle,
     fetch_bundles,
@@ -38,11 +41,12 @@ def gather_event_evidence(
     if kit:
         fetch_bundles(kit, runs)
     bundles = list_bundles(home)
+    trust = _find_trust(kit, signer)
     evidence = []
     for run in runs:
         try:
             own = [bundle for bundle in bundles if bundle.run == run]
-            current = _choose_bundle(own, read_heads(store, run))
+            current = _choose_bundle(own, read_heads(store, run), trust)
             if sealed := current or _seal_if_ended(task_list, run, signer):
                 _copy_files(sealed, folder / run)
             else:
@@ -56,10 +60,19 @@ def gather_event_evidence(
     return evidence
 
 
-def _choose_bundle(bundles: Sequence[LocalBundle], heads: set[str]) -> Path | None:
+def _find_trust(kit: Kit | None, signer: Signer) -> Trust | None:
+    """Return the kit's keys if the package will be verified with them, because one signs it."""
+    if kit and any(key.keyid == signer.keyid for key in kit.content.people.sealers):
+        return read_trust(trust_folder(kit))
+    return None
+
+
+def _choose_bundle(
+    bundles: Sequence[LocalBundle], heads: set[str], trust: Trust | None
+) -> Path | None:
     """Return the intact, current bundle with the most reviews and time stamps, if there is one."""
     ranked = sorted(bundles, key=lambda bundle: (-len(bundle.read_additions()), bundle.manifest))
-    intact = (bundle for bundle in ranked if is_intact(bundle.folder))
+    intact = (bundle for bundle in ranked if is_intact(bundle.folder, trust))
     current = (bundle.folder for bundle in intact if bundle.is_current(heads))
     return next(current, None)
 

@@ -77,7 +77,6 @@ class RecordPlace:
 
     Attributes:
         bundles: the intact sealed bundles in `folder`, each with the id of its run.
-        operator: whose machine has the main run; empty if this one has it.
         ended_drill: the command of a drill whose lab and runs are removed; else empty.
         people: those whom the main run knows, with their keys.
         is_package: the record is for the auditor's package, and can't be completed there.
@@ -86,7 +85,6 @@ class RecordPlace:
     folder: Path
     evidence: Sequence[RunEvidence]
     bundles: Mapping[Path, str]
-    operator: str = ""
     ended_drill: str = ""
     people: ApproverRegister | None = None
     is_package: bool = False

@@ -25,6 +25,7 @@ from drengine.engine.core.commands import StopReason
 from drengine.engine.journal.locks import waiting_lock
 from drengine.engine.journal.store import JournalStore
 from drengine.engine.run_state import read_state
+from drengine.engine.trust.trust_folder import Trust
 from drengine.estate.recovery.incident_status import IncidentState
 from drengine.evidence.bundle.folder import read_sources, write_evidence, write_files
 from drengine.evidence.bundle.incident import CONTENTS, PAGE, IncidentContents, RunEvidence
@@ -296,11 +297,10 @@ def _describe_place(
 ) -> RecordPlace:
     sealed = {folder / entry.folder: entry.run for entry in evidence if entry.is_sealed}
     intact = {bundle: run for bundle, run in sealed.items() if is_intact(bundle)}
-    operator = index.copies.heads[main_run].by if index.is_elsewhere(main_run) else ""
     people = None
     with suppress(JournalDamaged):  # then no sign-off counts as verified
         people = current_approvers(index.store, main_run)
-    return RecordPlace(folder, evidence, intact, operator, ended_drill, people)
+    return RecordPlace(folder, evidence, intact, ended_drill, people)
 
 
 def _instruction_files(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:
@@ -426,10 +426,10 @@ def add_evidence(
     return evidence
 
 
-def is_intact(bundle: Path) -> bool:
-    """Return whether a bundle's files are those that were sealed. The signature isn't checked."""
+def is_intact(bundle: Path, trust: Trust | None = None) -> bool:
+    """Return whether a bundle's files are those that were sealed; with `trust`, by a key in it."""
     try:
-        read_earlier(bundle, None)
+        read_earlier(bundle, trust)
     except (OSError, *MALFORMED_INPUT_ERRORS):
         return False
     return True

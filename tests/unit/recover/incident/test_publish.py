@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from types import SimpleNamespace
 from zipfile import ZipFile
@@ -27,6 +28,7 @@ from drengine.kit.options import KitOptions
 from drengine.kit.run_link import KitLink, link_to_kit
 from drengine.kit.seals import read_seals
 from drengine.kit.unpack import trust_folder
+from drengine.recover.incident import wrap_up
 from drengine.recover.incident.bundles import _list_lacking
 from drengine.recover.incident.event_evidence import gather_event_evidence
 from drengine.recover.incident.task_list import open_task_list
@@ -136,6 +138,17 @@ def test_what_an_outage_or_a_missing_passphrase_has_left_is_published_later(team
     team.has_passphrase = False
     assert team.publish() == (set(), [])
     team.has_passphrase = True
+    assert team.publish() == ({run}, [run])
+
+
+def test_recover_signs_a_new_bundle_for_the_kit_but_leaves_its_upload_for_later(team, monkeypatch):
+    monkeypatch.setattr(wrap_up, "_is_unsigned", lambda *_: False)
+    monkeypatch.setattr(wrap_up, "verify", partial(verify, accept_unsigned=True))
+    run = team.run()
+    with team.open("otto") as task_list:
+        assert wrap_up.seal_and_verify(task_list.kit, task_list.access, run)
+    assert not (team.site.root / "seals").exists()
+    team.has_passphrase = False
     assert team.publish() == ({run}, [run])
 
 

@@ -70,7 +70,8 @@ def test_the_printed_commands_complete_the_record(incident_home, monkeypatch, is
 
 
 def test_a_member_is_named_as_in_the_kit_and_is_not_asked_for_a_key_file(incident_home):
-    save_identity(incident_home.site.home(), Identity("olga", "p256", "person.key", ""))
+    olga = Identity("olga", "p256", "person.key", kits.public_key("olga").public)
+    save_identity(incident_home.site.home(), olga)
     folder = incident_home.folder(rehearse(incident_home).run, "--reference", "CHG-7")
     signing = [words for words in printed_commands(folder) if ".zip" in " ".join(words)]
     assert ["--key" in words for words in signing] == [False, False]
