@@ -159,7 +159,7 @@ COMMANDS: Final[frozendict[str, Lazy]] = frozendict({
     ),
     "key": Lazy("signing_keys:key", "Create signing keys; edit a trust folder.", PREPARE),
     "coverage": Lazy(
-        "evidence.compare:coverage_command", "Show which controls the runs support.", PROVE
+        "evidence.coverage:coverage_command", "Show which controls the runs support.", PROVE
     ),
     "diff": Lazy("evidence.compare:diff_command", "Compare two runs, step by step.", PROVE),
     "trends": Lazy(

@@ -1,4 +1,4 @@
-"""Compare the runs of this home: `drengine coverage`, `diff`, `trends`."""
+"""Compare runs and events: `drengine diff` and `trends`."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -7,7 +7,6 @@ import click
 
 from drengine.cli import output
 from drengine.cli.kit.options import kit_options
-from drengine.cli.options import option_ms
 from drengine.cli.runs.arguments import run_argument
 from drengine.cli.terminal import Terminal
 from drengine.host.home import Home
@@ -15,92 +14,12 @@ from drengine.host.store import find_run
 from drengine.kit.options import KitOptions
 lazy from drengine.common.text import format_count, format_duration
 lazy from drengine.estate.recovery.outcome import Reached
-lazy from drengine.evidence.controls.coverage import Covered
-lazy from drengine.evidence.operations.compare import compare_runs, coverage, mention_routine_runs
+lazy from drengine.evidence.operations.compare import compare_runs, mention_routine_runs
 lazy from drengine.evidence.period.events import CANCELLED_EARLY
 lazy from drengine.evidence.period.trends import list_trends
 lazy from drengine.evidence.text import duration_at_most, utc
 lazy from drengine.protect.period.drills import read_drills
 lazy from drengine.protect.period.read_events import EventReader, open_history
-
-
-@click.command("coverage")
-@click.option(
-    "--every", default="365d", show_default=True, help="How often a control must be tested."
-)
-@click.option("--overdue", is_flag=True, help="Show only what is overdue.")
-@click.option("--count-lab", is_flag=True, help="Accept a run in a lab as a test.")
-@output.output_option
-def coverage_command(*, every: str, overdue: bool, count_lab: bool, output_format: str) -> int:
-    """Show which controls and scenarios the stored runs support, and which tests are overdue.
-
-    A run in a lab does not test your real systems: it is listed, but a control that was tested
-    only in a lab stays overdue, unless you give --count-lab.
-    """
-    home = Home.from_environment()
-    every_ms = option_ms("--every", every)
-    covered = coverage(home, every_ms, count_lab=count_lab, reporter=Terminal(home))
-    rows = covered.overdue if overdue else covered.controls
-    if output_format == "json":
-        controls = [
-            {
-                "framework": row.framework,
-                "id": row.id,
-                "level": row.level,
-                "title": row.title,
-                "run": row.run or None,
-                "lab": row.is_lab,
-                "at_ms": row.ms,
-                "overdue": row in covered.overdue,
-                "missing": list(row.missing),
-            }
-            for row in rows
-        ]
-        document = {"controls": controls, "scenarios": covered.scenarios, "count_lab": count_lab}
-        return output.emit("drengine/coverage/v1", document)
-    for line in _format_coverage(rows, covered.scenarios, covered.overdue, count_lab=count_lab):
-        output.say(line)
-    return 0
-
-
-def _format_coverage(
-    rows: list[Covered],
-    scenarios: list[dict[str, Any]],
-    overdue: list[Covered],
-    *,
-    count_lab: bool,
-) -> Iterator[str]:
-    """Yield a line for each tested scenario, and then the controls in `rows` by framework.
-
-    A control is marked if it is in `overdue`. If one is from a lab run, a last line says whether
-    that counts as a test.
-    """
-    for scenario in scenarios:
-        banner = output.banner(scenario["class"], lab=scenario["lab"])
-        when = utc(scenario["ended_ms"])
-        yield f"{banner} {scenario['runbook']}  {scenario['result']}  {when}  {scenario['run']}"
-    if not scenarios:
-        yield "There is no run in this state directory, so nothing was tested."
-    framework = ""
-    for row in rows:
-        if row.framework != framework:
-            framework = row.framework
-            yield ""
-            yield output.apply_style(framework, bold=True)
-        mark = "◐" if row.missing else "✓"
-        if row in overdue:
-            mark = "⚠ overdue"
-        date = "" if row.ms is None else utc(row.ms)[:10]
-        yield f"  {mark:<9} {row.id:<22} {', '.join(filter(None, (row.level, date, row.run)))}"
-        for message in row.missing:
-            yield f"            missing: {message}"
-    if any(row.is_lab for row in rows):
-        yield ""
-        if count_lab:
-            effect = "it clears what is overdue here because of --count-lab"
-        else:
-            effect = "what was tested only there is overdue (--count-lab counts it)"
-        yield f"What a lab supports says nothing of the systems that are really there; {effect}."
 
 
 @click.command("diff")
@@ -155,7 +74,7 @@ def trends_command(*, kit: KitOptions, output_format: str) -> int:
     """
     home = Home.from_environment()
     reporter = Terminal(home)
-    with open_history(home, kit, reporter) as index:
+    with open_history(home, kit, reporter) as (index, _):
         mention_routine_runs(index.store, reporter)
         reader = EventReader(home, index, reporter)
         rows = list_trends(reader.read(reader.list_events()))

@@ -147,10 +147,13 @@ class _KitChecks:
 
     def _read_all(self, names: Sequence[str]) -> Iterator[CheckResult]:
         for batch in batched(names, AT_ONCE, strict=False):
-            downloads = [DaemonThreads().submit(self._fetch, name) for name in batch]
-            for name, download in zip(batch, downloads, strict=True):
+            # Threads would only slow down what this machine has already.
+            new_names = (name for name in batch if name not in self._local_names)
+            downloads = {name: DaemonThreads().submit(self._fetch, name) for name in new_names}
+            for name in batch:
                 try:
-                    result = self._parse(*download.result())
+                    fetched = downloads[name].result() if name in downloads else self._fetch(name)
+                    result = self._parse(*fetched)
                 except RevokedKeyError as error:
                     self.unread.append(UnreadRecord(name, f"it is signed with {error}"))
                 except ValueError as error:
@@ -169,7 +172,8 @@ class _KitChecks:
         if data is None:
             raise ValueError(_UNREACHABLE)
         record = verify_record(name, data, kit.chain, self.now_ms, by_job=True)
-        kit.local.keep(name, data)
+        if name not in self._local_names:
+            kit.local.keep(name, data)
         with untrusted():
             result = kit.get_object(record.body["result"], may_be_missing=True)
         if result is None or len(result) > MAX_RESULT_BYTES:
@@ -202,6 +206,10 @@ class _KitChecks:
             first_rehearsal_ms=self.kit.chain[0].at_ms + FIRST_REHEARSAL_MS,
         )
         return _list_shown_at(history, signed_ms)
+
+    @cached_property
+    def _local_names(self) -> frozenset[str]:
+        return frozenset(self.kit.local.files.names(CHECKS))
 
     @cached_property
     def _outcomes(self) -> list[tuple[int, RunOutcome]]:
@@ -247,8 +255,10 @@ def _read_journals(home: Home, period: Period) -> tuple[list[CheckResult], list[
                 replaced_hsms.add(runs.predecessors[check.run])
                 replaced_hsms.discard(history.hsm)
                 continue
+            result = describe_check(check.run, check)
             result = replace(
-                describe_check(check.run, check),
+                result,
+                has_stopped=result.has_stopped or not check.inventory,  # it may only have backed up
                 findings=_list_shown_at(_without_later_runs(history), check.ended_ms),
                 is_derived=True,
                 is_of_other_hsm=history.hsm in replaced_hsms,

@@ -16,6 +16,7 @@ from drengine.evidence.period.events import EventRow, describe_event, order_runs
 from drengine.evidence.period.report import UnreadRecord
 from drengine.host.home import Home
 from drengine.host.reporter import Reporter
+from drengine.kit.kit import Kit
 from drengine.kit.open import read_kit
 from drengine.kit.options import KitOptions
 from drengine.recover.incident.index import Index, open_index, read_history
@@ -89,7 +90,9 @@ class EventReader:
 
 
 @contextmanager
-def open_history(home: Home, options: KitOptions, reporter: Reporter) -> Iterator[Index]:
+def open_history(
+    home: Home, options: KitOptions, reporter: Reporter
+) -> Iterator[tuple[Index, Kit | None]]:
     """Open the runs of this machine and the kit, without publishing or needing a key."""
     with read_kit(home, options, reporter, reads_history=True) as reading:
         if reading.error:
@@ -99,4 +102,4 @@ def open_history(home: Home, options: KitOptions, reporter: Reporter) -> Iterato
         with open_index(home, read_history(reading.kit) if reading.kit else None) as index:
             for line in index.copies.describe_unreadable():
                 reporter.warning(f"⚠ {line}")
-            yield index
+            yield index, reading.kit

@@ -15,8 +15,8 @@ from drengine.cli.main import run
 from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import ProtectionFacts, Verdict
-from drengine.evidence.controls import all_controls, supports_of
-from drengine.evidence.controls.coverage import coverage_of
+from drengine.evidence.controls import MISSING, all_controls, supports_of
+from drengine.evidence.controls.coverage import NOT_REVIEWED, coverage_of
 from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.corrective_actions_store import STATED_START
 from drengine.evidence.event.identity import Event, EventRole, EventRun
@@ -202,6 +202,18 @@ def test_a_run_that_was_cut_off_does_not_hide_the_one_before(told):
     assert row(coverage_of([good, cut]), "CP-4(3)").run == good.run
 
 
+def test_a_test_that_was_cut_off_supports_no_part_of_a_control_about_results(told):
+    cut = told(tale=lambda story: recovery_stories.recover(story, until="upload"), lab=False)
+    rows = coverage_of([cut])
+    assert {row(rows, control).level for control in ("A1.2", "A1.3", "CC7.5")} == {MISSING}
+    assert row(rows, "AU-3").level != MISSING  # it does have a journal
+
+
+def test_the_order_of_runs_does_not_change_the_coverage(told):
+    runs = [told(lab=False), told(lab=False, later_ms=DAY, tale=recovery_stories.troubled), told()]
+    assert coverage_of(runs) == coverage_of(reversed(runs))
+
+
 def test_a_difference_names_what_changed_and_nothing_else(told):
     one, other = told(), told(tale=recovery_stories.troubled)
     assert difference(one, one)["criteria"] == {}
@@ -329,9 +341,12 @@ def test_coverage_is_told_by_framework_and_says_what_a_lab_is_not(drengine):
     assert text.count("NIST SP 800-53") == 1
     assert "DRILL" in text
     assert "LAB" in text
-    assert "says nothing of the systems that are really there" in text
-    assert "✓" not in text
-    assert "✓" in drengine("coverage", "--count-lab")
+    assert "shows nothing about your real systems" in text
+    assert NOT_REVIEWED in text
+    assert len(text.splitlines()) <= 24
+    assert "✓" not in drengine("coverage", "--framework", "all")
+    chosen = drengine("coverage", "--count-lab", "--framework", "ISO27001", "--framework", "soc2")
+    assert ("◐" in chosen, "A.8.13" in chosen, "NIST" in chosen) == (True, True, False)
     rows = fully_described("coverage", json.loads(drengine("coverage", "-o", "json")))["controls"]
     assert len(rows) == len(all_controls())
     assert all(each["lab"] for each in rows)

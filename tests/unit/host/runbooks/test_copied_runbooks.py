@@ -28,7 +28,6 @@ from drengine.estate.recovery.purpose import CREATES_HSM, Purpose, purpose_of, s
 from drengine.estate.recovery.unpurged_hsm import unpurged_hsm
 from drengine.evidence.bundle.folder import read_sources
 from drengine.evidence.controls.coverage import coverage_of
-from drengine.evidence.operations.compare import all_facts
 from drengine.evidence.report.readiness import is_check
 from drengine.evidence.report.run_paragraph import not_proved, summary_of
 from drengine.host.home import Home
@@ -141,7 +140,12 @@ def derived(name: str) -> dict[str, Any]:
         "plan again": nameless(replan_command(state)),
         "HSM left": left and (left.name, left.holds),
         "counts for ready": is_check(store.first_record(run)),
-        "coverage": [(row.id, row.level, row.missing) for row in coverage_of(all_facts(store))],
+        "coverage": [
+            (row.id, row.level, row.missing)
+            for row in coverage_of(
+                read_sources(store, root.run).facts() for root in store.roots(routine=False)
+            )
+        ],
         "barred from campaigns": list(production_changes(load(name), CATALOGUE, load)),
     }
 
