@@ -17,7 +17,7 @@ verified.
     storage, remote, survival  where the kit is stored, and whether that survives a loss
     local_copy, local_versions, unpack
                                this machine's copy
-    identity, join, review, roles, leavers, sealer
+    identity, join, review, roles, leavers, sealer, check_signers
                                people, their keys and their roles
     run_link, run_versions, run_approvers, runbooks, runbook_files
                                what a run takes from the kit

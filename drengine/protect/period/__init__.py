@@ -4,6 +4,6 @@ read          the whole report
 read_events   the events, one at a time; also for `trends`
 drills        the results that this machine's drills have left
 checks        the results of the daily checks
-    package       the signed file for an auditor
+package       the signed file for an auditor
 coverage      the controls that all events support, for `coverage`
 """

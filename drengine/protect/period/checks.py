@@ -255,10 +255,8 @@ def _read_journals(home: Home, period: Period) -> tuple[list[CheckResult], list[
                 replaced_hsms.add(runs.predecessors[check.run])
                 replaced_hsms.discard(history.hsm)
                 continue
-            result = describe_check(check.run, check)
             result = replace(
-                result,
-                has_stopped=result.has_stopped or not check.inventory,  # it may only have backed up
+                describe_check(check.run, check),
                 findings=_list_shown_at(_without_later_runs(history), check.ended_ms),
                 is_derived=True,
                 is_of_other_hsm=history.hsm in replaced_hsms,
