@@ -23,6 +23,8 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
     yield f"  In Azure: {_count_events(in_azure)}."
     if in_lab:
         yield f"  In a LAB: {_count_events(in_lab)}."
+    if report.continued:
+        yield f"  Continued from earlier periods: {format_count(len(report.continued), 'event')}."
     checks = report.checks
     lab = " in a LAB" if checks.is_lab else ""
     taken = checks.days.count(BackupDay.TAKEN)

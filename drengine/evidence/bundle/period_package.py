@@ -67,7 +67,6 @@ def _list_event_figures(row: EventRow) -> dict[str, Json]:
         "category": str(row.category),
         "lab": row.is_lab,
         "began_ms": row.began_ms,
-        "end": str(row.end),
         "verdict": str(row.verdict),
         "has_failed": row.has_failed,
         "RTO": _list_measured(row.recovery_time),

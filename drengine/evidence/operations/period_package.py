@@ -39,7 +39,7 @@ from drengine.evidence.period.report import PeriodReport
 from drengine.evidence.period.signed_checks import VerifiedChecks, verify_checks
 
 _STABLE_COLUMNS: Final = (
-    *("event", "where", "category", "began", "end", "has_failed", "runs"),
+    *("event", "where", "category", "began", "has_failed", "runs"),
     *("recovery_time_seconds", "recovery_time_objective_seconds", "recovery_time_objective"),
     *("backup_age_seconds", "backup_age_objective_seconds", "backup_age_objective"),
 )
