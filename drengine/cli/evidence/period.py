@@ -128,7 +128,7 @@ def _format_answer(answer: Answer, most_details: int, width: int) -> Iterator[st
         symbol = output.apply_style(mark, fg=color)
     details = list(answer.details[:most_details])
     if details and len(details) < len(answer.details):
-        details[-1] += " The record has more."
+        details[-1] += " (More in the record.)"
     texts = [answer.text, *(f"· {detail}" for detail in details)]
     first, *others = (
         line
