@@ -168,7 +168,9 @@ def verify_package(package: str | Path, *, trust: str | Path) -> PackageVerifica
     if not isinstance(check, packages.PackageCheck):  # a period has no main run
         rows = [*check.report.events, *check.report.continued]
         run_ids = tuple(run for row in rows for run in row.runs)
-        return PackageVerification((), is_lab=any(row.is_lab for row in rows), runs=run_ids)
+        return PackageVerification(
+            problems=(), is_lab=any(row.is_lab for row in rows), runs=run_ids
+        )
     runs = [report.facts for report in check.runs.values() if report.facts]
     return PackageVerification(
         problems=(),

@@ -35,6 +35,7 @@ from drengine.kit.manage_people import export_folders
 from drengine.protect.period import package as writer
 from drengine.runs.past_checks.history import HsmHistory
 from drengine.runs.reports.seal import SealOptions, seal
+from drengine.testing import verify_package
 
 pytestmark = [pytest.mark.slow, pytest.mark.tools("openssl")]
 
@@ -186,6 +187,7 @@ def test_a_period_without_events_or_checks_verifies():
     command("report", "--period", "2026-Q2", "--package", "empty.zip")
     assert verify(path="empty.zip")["package"]["figures"]["events"] == {}
     script("empty.zip", "trust")
+    assert verify_package("empty.zip", trust="trust").is_valid
 
 
 def test_both_verifiers_refuse_a_changed_added_or_removed_file(month, files):
