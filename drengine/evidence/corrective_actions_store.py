@@ -98,7 +98,7 @@ def _merge(home: Path, sections: _Sections, kit_id: str = "") -> list[Entry]:
 
 def read_signed_entries(home: Path, kit_id: str = "") -> list[Entry]:
     """Return the entries that `keep_signed_entries` has stored for a kit, or for all kits."""
-    entries = []
+    entries: list[Entry] = []
     for file in sorted(home.glob(f"kits/*/{_SIGNED_FILE}")):
         if kit_id and file.parent != kit_copy_folder(home, kit_id):
             continue

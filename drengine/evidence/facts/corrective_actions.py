@@ -208,7 +208,8 @@ def _read_action(row: Mapping[str, Any], last_day: str) -> CorrectiveAction:
         last_day: the date of the run's last record, as `YYYY-MM-DD`.
     """
     history = objects(row.get("history"))
-    last_change = next((change for change in reversed(history) if "flaw" not in change), {})
+    counted = [change for change in history if "flaw" not in change]
+    last_change = counted[-1] if counted else {}
     person = name_person(last_change)
     day, note = text(last_change.get("at"))[:10], text(last_change.get("note"))
     last = (f"{day}, {person}{':' if note else ''}" if person else day, note)
