@@ -1,21 +1,24 @@
 """Answer an auditor's first questions about a period, for the record and for the terminal."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from drengine.common.ids import RunId
 from drengine.common.text import format_count, format_duration, shorten
 from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.period.checks import BackupDay, CheckSummary
-from drengine.evidence.period.events import EventCategory, EventEnd, EventRow, Measured
+from drengine.evidence.period.events import CANCELLED_EARLY, EventCategory, EventEnd, EventRow, Measured
 from drengine.evidence.period.report import ActionRow, PeriodReport
 from drengine.evidence.text import day, duration_at_most
+from drengine.runbook.types.runbook import RunClass
 
 _MOST_EVENTS: Final = 8
-"""So many events have a line of their own, in all answers together: the first page must fit."""
+_ROOM_FOR_EVENTS: Final = 1_150
+"""The characters for the lines of events in all answers together, so that the first sheet fits."""
 
 _MOST_ITEMS: Final = 3
 _LONGEST_NAME: Final = 32
@@ -42,7 +45,7 @@ class Ending(StrEnum):
 
     FAILED = "failed"
     UNFINISHED = "unfinished"
-    CANCELLED = "cancelled"
+    CANCELLED = CANCELLED_EARLY
     MISSED = "missed an objective"
     WITH_RESERVATIONS = "succeeded with reservations"
     SUCCEEDED = "succeeded"
@@ -52,14 +55,21 @@ def find_ending(event: EventRow) -> Ending:
     """Return the group in which an event is counted."""
     if event.end is EventEnd.UNFINISHED:
         return Ending.UNFINISHED
-    if event.end is EventEnd.CANCELLED:
+    if event.result == CANCELLED_EARLY:
         return Ending.CANCELLED
+    if event.end is EventEnd.CANCELLED:  # a run that can't go on is cancelled, too
+        return Ending.FAILED
     has_missed = Reached.MISSED in (event.recovery_time.reached, event.backup_age.reached)
     if has_missed and event.health is not Health.DOWN:
         return Ending.MISSED
     if event.has_failed:
         return Ending.FAILED
     return Ending.SUCCEEDED if event.health is Health.GOOD else Ending.WITH_RESERVATIONS
+
+
+def has_tried_nothing(event: EventRow) -> bool:
+    """Return whether an event was only talked through, or cancelled before it sent a request."""
+    return event.run_class is RunClass.TABLETOP or event.result == CANCELLED_EARLY
 
 
 def list_answers(report: PeriodReport) -> list[Answer]:
@@ -108,58 +118,54 @@ def describe_objective(measured: Measured) -> str:
 
 def describe_measured(measured: Measured) -> str:
     """Return a time with its objective, such as `12m55s (objective 4h: met)`."""
-    return f"{describe_value(measured) or 'none'} ({describe_objective(measured)})"
+    return f"{describe_value(measured) or 'no time'} ({describe_objective(measured)})"
 
 
 def _answer_events(report: PeriodReport) -> list[Answer]:
     """Return the answers on tests and incidents in Azure, and on other events if there are any."""
     in_lab = [event for event in report.events if event.is_lab]
-    tests, incidents, changes = (
-        [event for event in report.events if event.category is category and not event.is_lab]
-        for category in (EventCategory.TEST, EventCategory.INCIDENT, EventCategory.PLANNED_CHANGE)
-    )
-    shown = sorted(report.events, key=lambda event: (event.is_lab, _rank(event)))[:_MOST_EVENTS]
+    in_azure = [event for event in report.events if not event.is_lab]
+    exercises = [event for event in in_azure if event.category is EventCategory.TEST]
+    tests = [event for event in exercises if not has_tried_nothing(event)]
+    untried = [event for event in exercises if has_tried_nothing(event)]
+    incidents = [event for event in in_azure if event.category is EventCategory.INCIDENT]
+    changes = [event for event in in_azure if event.category is EventCategory.PLANNED_CHANGE]
+    lines = _choose_lines([[*tests, *incidents], [*untried, *changes], in_lab], report.estate)
     when = "in this period so far" if report.is_so_far else "in this period"
 
-    def answer(label: str, what: str, events: Sequence[EventRow]) -> Answer:
+    def answer(label: str, noun: str, events: Sequence[EventRow]) -> Answer:
+        if not events:
+            health = Health.DOWN if events is tests else None
+            return Answer(label, f"No {noun} in Azure is recorded {when}.", health)
+        text = f"{format_count(len(events), noun)} in Azure: {_count(events)}."
         health = min(event.health for event in events)
-        return Answer(label, f"{what}: {_count(events)}.", health, _list_events(events, shown))
+        return Answer(label, text, health, _list_events(events, lines))
 
-    answers = [
-        answer("Tests", f"{format_count(len(tests), 'test')} in Azure", tests)
-        if tests
-        else Answer("Tests", f"No test in Azure is recorded {when}.", Health.DOWN),
-        answer("Incidents", f"{format_count(len(incidents), 'incident')} in Azure", incidents)
-        if incidents
-        else Answer("Incidents", f"No incident in Azure is recorded {when}.", None),
-    ]
+    answers = [answer("Tests", "test", tests), answer("Incidents", "incident", incidents)]
+    if untried:
+        count = format_count(len(untried), "exercise")
+        text = f"{count} restored nothing: only talked through, or {CANCELLED_EARLY}."
+        answers.append(Answer("Not tests", text, None, _list_events(untried, lines)))
     if changes:
-        what = f"{format_count(len(changes), 'planned change')} in Azure"
-        answers.append(answer("Changes", what, changes))
+        answers.append(answer("Changes", "planned change", changes))
     if report.continued:
         earlier = format_count(len(report.continued), "earlier event")
         text = f"{earlier} went on in this period. An event counts in the period in which it began."
         answers.append(Answer("Continued", text, None))
     if in_lab or report.drills:
-        answers.append(_answer_lab(in_lab, report.drills, shown))
+        text = _describe_lab(in_lab, report.drills)
+        answers.append(Answer("In a lab", text, None, _list_events(in_lab, lines)))
     return answers
 
 
-def _answer_lab(
-    events: Sequence[EventRow], drills: Sequence[EventRow], shown: Sequence[EventRow]
-) -> Answer:
+def _describe_lab(events: Sequence[EventRow], drills: Sequence[EventRow]) -> str:
     sentences = []
-    if events:
-        sentences.append(f"{format_count(len(events), 'event')} in a lab: {_count(events)}.")
+    for category in EventCategory:
+        if group := [event for event in events if event.category is category]:
+            sentences.append(f"{format_count(len(group), category)}: {_count(group)}.")
     if drills:
         sentences.append(f"{format_count(len(drills), 'drill')} on this machine: {_count(drills)}.")
-    sentences.append("A lab simulates Azure, and supports no control.")
-    return Answer("In a lab", " ".join(sentences), None, _list_events(events, shown))
-
-
-def _rank(event: EventRow) -> tuple[int, int]:
-    """Return the key by which the worst event sorts first, and among equals the newest."""
-    return list(Ending).index(find_ending(event)), -event.began_ms
+    return " ".join([*sentences, "A lab simulates Azure, and supports no control."])
 
 
 def _count(events: Sequence[EventRow]) -> str:
@@ -167,9 +173,25 @@ def _count(events: Sequence[EventRow]) -> str:
     return ", ".join(f"{counts[ending]} {ending}" for ending in Ending if counts[ending])
 
 
-def _list_events(events: Sequence[EventRow], shown: Sequence[EventRow]) -> list[str]:
-    lines = [_describe_event(event) for event in events if event in shown]
-    return _add_rest(lines, len(events)) if lines else []
+def _choose_lines(groups: Sequence[Sequence[EventRow]], estate: str) -> dict[RunId, str]:
+    """Return the lines that have room: earlier groups first, then the worst, then the newest."""
+
+    def rank(event: EventRow) -> tuple[int, int]:
+        return list(Ending).index(find_ending(event)), -event.began_ms
+
+    events = [event for group in groups for event in sorted(group, key=rank)]
+    lines: dict[RunId, str] = {}
+    for event in events[:_MOST_EVENTS]:
+        line = _describe_event(event, estate)
+        if len(line) + sum(map(len, lines.values())) > _ROOM_FOR_EVENTS:
+            break
+        lines[event.id] = line
+    return lines
+
+
+def _list_events(events: Sequence[EventRow], lines: Mapping[RunId, str]) -> list[str]:
+    shown = [lines[event.id] for event in events if event.id in lines]
+    return _add_rest(shown, len(events)) if shown else []
 
 
 def _add_rest(lines: Sequence[str], total: int) -> list[str]:
@@ -177,13 +199,16 @@ def _add_rest(lines: Sequence[str], total: int) -> list[str]:
     return [*lines, f"{rest} more in the record's tables."] if rest else [*lines]
 
 
-def _describe_event(event: EventRow) -> str:
+def _describe_event(event: EventRow, estate: str) -> str:
     what = shorten(event.runbook, _LONGEST_NAME)
-    if event.subject:
+    if event.subject not in ("", estate):
         what += f" of {shorten(event.subject, _LONGEST_NAME)}"
     if event.is_lab:
         what = f"{event.category}, {what}"
-    sentences = [f"{day(event.began_ms)} {what}: {shorten(event.result, _LONGEST_TEXT)}."]
+    result = shorten(event.headline, _LONGEST_TEXT)
+    if event.end is not EventEnd.FINISHED and event.end not in result:
+        result += f" ({event.end})"
+    sentences = [f"{day(event.began_ms)} {what}: {result}."]
     if event.recovery_time.actual_ms is not None:
         sentences.append(f"Recovery time {describe_measured(event.recovery_time)}.")
     elif event.recovery_time.target_ms is not None:
@@ -214,6 +239,8 @@ def _answer_last_restore(report: PeriodReport) -> Answer:
 def _answer_backups(checks: CheckSummary) -> Answer:
     counts, gap = Counter(checks.days), checks.longest_gap
     days = format_count(len(checks.days), "day")
+    if not checks.days:
+        return Answer("Backups", "Unknown: today has no record yet.", Health.UNKNOWN)
     if counts[BackupDay.NO_RECORD] == len(checks.days):
         return Answer("Backups", f"Unknown: no record for any of the {days}.", Health.UNKNOWN)
     sentences = [f"A backup was taken on {counts[BackupDay.TAKEN]} of {days}."]
@@ -225,7 +252,8 @@ def _answer_backups(checks: CheckSummary) -> Answer:
         sentences.append("There was no gap.")
     else:
         dates = " to ".join(dict.fromkeys((gap.first_day, gap.last_day)))
-        sentences.append(f"The longest gap was {format_count(gap.days, 'day')} ({dates}).")
+        length = f"{'at least ' if gap.reaches_edge else ''}{format_count(gap.days, 'day')}"
+        sentences.append(f"The longest gap was {length} ({dates}).")
     health = Health.AT_RISK if gap else Health.GOOD
     if not counts[BackupDay.TAKEN]:
         health = Health.DOWN
@@ -233,23 +261,29 @@ def _answer_backups(checks: CheckSummary) -> Answer:
 
 
 def _answer_findings(checks: CheckSummary) -> Answer:
-    if checks.last_check_ms is None:
-        return Answer("Findings", "Unknown: no check is recorded in this period.", Health.UNKNOWN)
     findings = [finding for finding in checks.findings if finding.ended_ms is None]
     findings.sort(key=lambda finding: (not finding.is_blocker, finding.since_ms))
-    blockers = sum(finding.is_blocker for finding in findings)
-    text = f"{len(findings) or 'None'} open at the last check, on {day(checks.last_check_ms)}"
-    health = Health.AT_RISK if findings else Health.GOOD
-    if blockers:
-        text += f"; {blockers} would block a recovery"
-        health = Health.DOWN
-    if ended := len(checks.findings) - len(findings):
-        text += f". {ended} ended in this period"
     lines = [
         f"Since {day(finding.since_ms)}: {shorten(finding.message, _LONGEST_TEXT)}"
         for finding in findings[:_MOST_ITEMS]
     ]
     details = _add_rest(lines, len(findings))
+    if checks.last_check_ms is None:
+        text = "Unknown: no check is recorded in this period."
+        if findings:
+            text += f" {len(findings)} open at the last earlier check"
+            text += ", in a lab." if checks.is_lab else "."
+        return Answer("Findings", text, Health.UNKNOWN, details)
+    text = f"{len(findings) or 'None'} open at the last check, on {day(checks.last_check_ms)}"
+    accepted = sum(bool(finding.accepted_by) for finding in checks.findings)
+    health = Health.AT_RISK if findings or accepted else Health.GOOD
+    if blockers := sum(finding.is_blocker for finding in findings):
+        text += f"; {blockers} would block a recovery"
+        health = Health.DOWN
+    if accepted:
+        text += f". {accepted} accepted without a fix"
+    if ended := len(checks.findings) - len(findings) - accepted:
+        text += f". {ended} ended in this period"
     return _label_lab(checks, Answer("Findings", f"{text}.", health, details))
 
 
@@ -272,10 +306,13 @@ def _answer_actions(report: PeriodReport) -> Answer:
         count = format_count(len(actions), "corrective action")
         text = f"{count} open {when}, {overdue or 'none'} overdue."
         health = Health.DOWN if overdue else Health.AT_RISK
-    if others := len(report.actions) - len(actions):
-        text += f" {others} closed, or opened later."
+    later = sum(action.opened_ms >= report.period.end_ms for action in report.actions)
+    if closed := len(report.actions) - len(actions) - later:
+        text += f" {closed} closed."
+    if later:
+        text += f" {later} opened after the period."
     if report.open_tasks:
-        text += f" {format_count(report.open_tasks, 'manual task')} of its events open now."
+        text += f" Open now: {format_count(report.open_tasks, 'manual task')} from its events."
         health = Health.AT_RISK if health is None else health
     lines = [_describe_action(action) for action in actions[:_MOST_ITEMS]]
     return Answer("Actions", text, health, _add_rest(lines, len(actions)))

@@ -12,10 +12,10 @@ from math import log
 from typing import Final
 
 from drengine.common.text import format_duration
+from drengine.evidence.period.answers import describe_value, has_tried_nothing
 from drengine.evidence.period.checks import BackupDay
 from drengine.evidence.period.events import EventCategory, EventRow, Measured
 from drengine.evidence.period.period import Period
-from drengine.evidence.text import day
 
 _MINUTE: Final = 60_000
 _TICKS_MS: Final = tuple(
@@ -24,9 +24,9 @@ _TICKS_MS: Final = tuple(
 _LEFT: Final = 14
 """The percentage of the width that the labels of an axis take."""
 
-_NO_TIME_Y: Final = 10
-_TOP_Y: Final = 32
-_BOTTOM_Y: Final = 112
+_NO_TIME_Y: Final = 8
+_TOP_Y: Final = 30
+_BOTTOM_Y: Final = 116
 _MOST_DAYS_BY_MONTH: Final = 366
 
 
@@ -52,6 +52,12 @@ class Point:
     right: float
     y: float
     objective_y: float | None
+
+    @property
+    def label(self) -> str:
+        """The time in as few characters as possible; empty if there is none."""
+        value = describe_value(self.event.recovery_time)
+        return value.replace("at least ", "≥").replace("at most ", "≤").replace("roughly ", "≈")
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +123,8 @@ def lay_out_times(events: Sequence[EventRow]) -> TimeChart | None:
 
 
 def _is_charted(event: EventRow) -> bool:
+    if has_tried_nothing(event):
+        return False
     is_measured = event.recovery_time.actual_ms is not None
     return is_measured or event.category is not EventCategory.PLANNED_CHANGE
 
@@ -133,8 +141,7 @@ def _choose_shape(time: Measured) -> Shape:
 
 def lay_out_days(period: Period, days: Sequence[BackupDay]) -> dict[str, list[Stretch]]:
     """Return the calendar's rows by their label: months, or years if there are too many."""
-    first_day = date.fromisoformat(day(period.start_ms))
-    states = {first_day + timedelta(days=index): state for index, state in enumerate(days)}
+    states = {period.first_day + timedelta(days=index): state for index, state in enumerate(days)}
     is_by_month = len(days) <= _MOST_DAYS_BY_MONTH
     label_format, column_format, columns = ("%Y-%m", "%d", 31) if is_by_month else ("%Y", "%j", 366)
     step = (100 - _LEFT) / columns

@@ -10,7 +10,7 @@ from drengine.evidence.spreadsheet import escape_name, write_csv
 
 _MEASURES: Final = ("seconds", "bound", "objective_seconds", "objective_is_default", "objective")
 _COLUMNS: Final = (
-    *("event", "listed_as", "where", "category", "runbook", "subject", "began", "last_record"),
+    *("event", "listed_as", "where", "category", "class", "runbook", "subject", "began", "last_record"),
     *("end", "result", "has_failed", "is_for_keys"),
     *(f"recovery_time_{name}" for name in _MEASURES),
     *(f"backup_age_{name}" for name in _MEASURES),
@@ -35,13 +35,14 @@ def _list_cells(event: EventRow, group: str) -> list[str]:
         group,
         "lab" if event.is_lab else "Azure",
         event.category,
+        event.run_class,
         _escape(event.runbook),
         _escape(event.subject),
         # With its T and Z, a spreadsheet doesn't convert a time to the reader's locale.
         utc_seconds(event.began_ms),
         utc_seconds(event.last_ms),
         event.end,
-        _escape(event.result),
+        _escape(event.headline),
         _yes_or_no(event.has_failed),
         _yes_or_no(event.recovery_time.is_for_keys),
         *_list_measures(event.recovery_time),

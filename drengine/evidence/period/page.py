@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from drengine.common.ids import RunId
 from drengine.estate.recovery.rows import Health
+from drengine.evidence.controls.coverage import NOT_REVIEWED
 from drengine.evidence.period import answers
 from drengine.evidence.period.chart import lay_out_days, lay_out_times
 from drengine.evidence.period.checks import BackupDay
@@ -39,6 +40,7 @@ def render_period(
         calendar=lay_out_days(report.period, report.checks.days),
         links=links,
         is_package=is_package,
+        not_reviewed=NOT_REVIEWED,
         day=day,
         describe_value=answers.describe_value,
         describe_objective=answers.describe_objective,
