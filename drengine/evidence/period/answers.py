@@ -190,7 +190,8 @@ def _choose_lines(groups: Sequence[Sequence[EventRow]], estate: str) -> dict[Run
 
 
 def _list_events(events: Sequence[EventRow], lines: Mapping[RunId, str]) -> list[str]:
-    shown = [lines[event.id] for event in events if event.id in lines]
+    ids = {event.id for event in events}
+    shown = [line for event_id, line in lines.items() if event_id in ids]
     return _add_rest(shown, len(events)) if shown else []
 
 

@@ -1,0 +1,127 @@
+"""The first page of a period answers from its rows, and never flatters."""
+
+import re
+
+import pytest
+from support import periods
+from support.periods import DAY, FAILED, HOUR, LATE, MINUTE, START, action, checks, event, report
+
+from drengine.estate.recovery.outcome import Reached
+from drengine.estate.recovery.rows import Health
+from drengine.evidence.period.answers import Ending, describe_measured, find_ending, list_answers
+from drengine.evidence.period.checks import FindingRow, Gap
+from drengine.evidence.period.events import CANCELLED_EARLY, EventCategory, EventEnd, Measured
+from drengine.evidence.period.report import LastRestore, Sources, UnreadRecord
+from drengine.runbook.types.runbook import RunClass
+
+
+def answer(label, **changes):
+    return next(each for each in list_answers(report(**changes)) if each.label == label)
+
+
+def figures(text):
+    return re.findall(r"\d[\d-]*", text)
+
+
+@pytest.mark.parametrize(
+    ("changes", "ending"),
+    [
+        ({}, Ending.SUCCEEDED),
+        ({"health": Health.AT_RISK}, Ending.WITH_RESERVATIONS),
+        (LATE, Ending.MISSED),
+        (LATE | FAILED, Ending.FAILED),
+        (FAILED | {"end": EventEnd.CANCELLED}, Ending.FAILED),
+        (FAILED | {"end": EventEnd.CANCELLED, "result": CANCELLED_EARLY}, Ending.CANCELLED),
+        (FAILED | {"end": EventEnd.UNFINISHED}, Ending.UNFINISHED),
+    ],
+)
+def test_an_event_is_counted_by_its_own_result(changes, ending):
+    assert find_ending(event(**changes)) is ending
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"is_lab": True},
+        {"run_class": RunClass.TABLETOP},
+        {"result": CANCELLED_EARLY, "end": EventEnd.CANCELLED},
+        {"category": EventCategory.INCIDENT},
+        {"category": EventCategory.PLANNED_CHANGE},
+    ],
+)
+def test_a_period_without_a_test_in_azure_says_that_first_and_still_lists_its_event(changes):
+    first, *others = list_answers(report(events=[event(**changes)], drills=[event(is_lab=True)]))
+    assert (first.health, first.details) == (Health.DOWN, ())
+    assert first.text.startswith("No test in Azure")
+    assert [line[:10] for other in others for line in other.details] == ["2027-01-11"]
+
+
+def test_many_passed_tests_dont_push_an_old_failure_off_the_first_page():
+    tests = answer("Tests", events=[event(0, **FAILED), *map(event, range(1, 30))])
+    assert tests.health is Health.DOWN
+    assert figures(tests.text) == ["30", "1", "29"]
+    assert tests.details[0].startswith("2027-01-01")
+    assert figures(tests.details[-1]) == [str(30 - len(tests.details[:-1]))]
+
+
+@pytest.mark.parametrize(
+    ("flags", "shown"),
+    [
+        ({}, "1h01m (objective 4h: met)"),
+        ({"is_lower_bound": True}, "at least 1h01m (objective 4h: met)"),
+        ({"is_upper_bound": True}, "at most 1h02m (objective 4h: met)"),
+        ({"is_for_keys": True}, "1h01m (objective 4h: met for the keys)"),
+        ({"is_default": True}, "1h01m (default objective 4h: met)"),
+    ],
+)
+def test_a_time_is_shown_as_what_it_is(flags, shown):
+    measured = Measured(61 * MINUTE + 30_000, 4 * HOUR, Reached.MET, **flags)
+    assert describe_measured(measured) == shown
+
+
+@pytest.mark.parametrize(
+    ("day", "is_lab", "health"),
+    [(3, False, Health.GOOD), (-3, False, Health.AT_RISK), (3, True, Health.DOWN)],
+)
+def test_only_a_restore_in_azure_during_the_period_is_good(day, is_lab, health):
+    restore = LastRestore("r-1", START + day * DAY, "folder", is_recovery=False, is_lab=is_lab)
+    assert answer("Last restore", last_restore=restore).health is health
+
+
+def test_backups_are_counted_apart_from_days_without_a_record():
+    text = answer("Backups", checks=checks()).text
+    assert figures(text) == ["85", "90", "1", "4", "5", "2027-02-10", "2027-02-14"]
+    at_edge = checks(longest_gap=Gap("2027-01-01", "2027-01-05", 5, reaches_edge=True))
+    assert "at least 5 days" in answer("Backups", checks=at_edge).text
+
+
+@pytest.mark.parametrize("label", ["Backups", "Findings"])
+def test_without_a_check_in_azure_backups_and_findings_are_unknown(label):
+    in_lab = checks(is_lab=True, findings=[], longest_gap=None)
+    assert answer(label).health is Health.UNKNOWN
+    assert answer(label, checks=in_lab).health is Health.UNKNOWN
+    assert answer(label, checks=checks(findings=[], longest_gap=None)).health is Health.GOOD
+
+
+def test_an_accepted_finding_isnt_counted_as_ended():
+    accepted = FindingRow("R01", "No purge protection.", START, START, False, accepted_by="olga")
+    findings = answer("Findings", checks=checks(findings=[accepted]))
+    assert findings.health is Health.AT_RISK
+    assert "ended" not in findings.text
+
+
+def test_an_overdue_action_comes_first_even_if_it_was_closed_after_the_period():
+    closed_late = action(id="CA-2", closed_ms=periods.QUARTER.end_ms)
+    actions = answer("Actions", actions=[action(was_overdue=False), closed_late])
+    assert (actions.health, figures(actions.text)) == (Health.DOWN, ["2", "1"])
+    assert actions.details[0].startswith("CA-2")
+    assert "2027-04-01" in actions.details[0]
+
+
+@pytest.mark.parametrize(
+    "sources",
+    [Sources("", "", 1, 1, [UnreadRecord("x", "unsigned")]), Sources("words", "timeout", 1, 1, [])],
+)
+def test_what_couldnt_be_read_is_among_the_answers(sources):
+    assert answer("Incomplete", sources=sources).health is Health.DOWN
+    assert "Incomplete" not in [each.label for each in list_answers(report())]
