@@ -1,6 +1,7 @@
 """The commands of docs/audit.md, typed as printed, lead to a package that both verifiers accept."""
 
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
@@ -11,11 +12,12 @@ from support.journal_story import Story, make_plan
 from unit.recover.incident.incident_home import incident_home
 
 from drengine.engine.state.records import RecordType
+from drengine.evidence.text import utc
 
 __all__ = ["incident_home"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.tools("openssl")]
 
-PACKAGE, SIGN_OFF, EXPORT, *WITHOUT_KIT, TRUST_MANAGER, VERIFY, SCRIPT, _, _ = (
+PERIOD, SIGN_OFF, EXPORT, TRUST, VERIFY, SCRIPT_TRUST, SCRIPT, EVENT, *WITHOUT_KIT, _, _ = (
     line for block in blocks_of("docs/audit.md", "console") for line in commands_of(block)
 )
 PASSPHRASE = "a long passphrase"
@@ -30,8 +32,10 @@ def type_line(incident_home, monkeypatch):
     monkeypatch.setattr("click.prompt", lambda *_, **__: PASSPHRASE)
     monkeypatch.setenv("PASSPHRASE", PASSPHRASE)
 
+    period = f"--period {utc(incident_home.store.clock.now_ms())[:4]}"
+
     def type_as(name, line, run=""):
-        _, *words = shlex.split(line.replace("RUN", run))
+        _, *words = shlex.split(line.replace("RUN", run).replace("--period 2027-Q1", period))
         has_key_file = any(word.endswith(".key") for word in words)
         passphrase = ["--passphrase", "env:PASSPHRASE"] if has_key_file else []
         return incident_home.command(*words, *passphrase, name=name)
@@ -40,23 +44,30 @@ def type_line(incident_home, monkeypatch):
 
 
 def sign_off_and_verify(type_line):
-    """Return what each verifier prints after the auditor has trusted the manager's key."""
+    """Return what each verifier prints after its auditor has trusted the manager's key."""
     type_line("ines", SIGN_OFF)
     assert "NOT TRUSTED" in type_line("auditor", VERIFY)
-    assert Path("ines.pub.pem").exists()
-    type_line("auditor", TRUST_MANAGER)
+    shutil.copytree("for-auditors", "as-sent")
+    type_line("auditor", TRUST)
     printed = type_line("auditor", VERIFY)
     assert "✓ Sign-off by ines" in printed
-    script = verify_standalone(*SCRIPT.split()[2:])
-    assert script.returncode == 0, script.stdout
+    assert "Result accepted" in Path("2027-Q1.verified.html").read_text("utf-8")
+
+    shutil.rmtree("for-auditors")
+    Path("as-sent").rename("for-auditors")
+    for line in (SCRIPT_TRUST, SCRIPT):
+        script = verify_standalone(*line.split()[2:])
+        assert script.returncode == 0, script.stdout
     assert "NOT TRUSTED" not in script.stdout
     return printed, script.stdout
 
 
-def test_the_guide_works_with_a_kit(incident_home, type_line, monkeypatch):
-    open_key = "drengine.cli.evidence.write_package._open_own_key"
-    monkeypatch.setattr(open_key, lambda _: kits.signer("olga"))
-    type_line("olga", PACKAGE, incident_home.estate.recover().run)
+@pytest.mark.parametrize("line", [PERIOD, EVENT.replace("CHG-4711", "2027-Q1")])
+def test_the_guide_works_with_a_kit(incident_home, type_line, monkeypatch, line):
+    for module in ("write_package", "period"):
+        open_key = f"drengine.cli.evidence.{module}.open_own_key"
+        monkeypatch.setattr(open_key, lambda _: kits.signer("olga"))
+    type_line("olga", line, incident_home.estate.recover().run)
     type_line("olga", EXPORT)
     sign_off_and_verify(type_line)
 
