@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import takewhile
 from typing import Final
 
 from drengine.common.ids import RunId
@@ -11,7 +12,13 @@ from drengine.common.text import format_count, format_duration, shorten
 from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.period.checks import BackupDay, CheckSummary
-from drengine.evidence.period.events import CANCELLED_EARLY, EventCategory, EventEnd, EventRow, Measured
+from drengine.evidence.period.events import (
+    CANCELLED_EARLY,
+    EventCategory,
+    EventEnd,
+    EventRow,
+    Measured,
+)
 from drengine.evidence.period.report import ActionRow, PeriodReport
 from drengine.evidence.text import day, duration_at_most
 from drengine.runbook.types.runbook import RunClass
@@ -159,10 +166,15 @@ def _answer_events(report: PeriodReport) -> list[Answer]:
 
 
 def _describe_lab(events: Sequence[EventRow], drills: Sequence[EventRow]) -> str:
-    sentences = []
-    for category in EventCategory:
-        if group := [event for event in events if event.category is category]:
-            sentences.append(f"{format_count(len(group), category)}: {_count(group)}.")
+    groups = {
+        category: [event for event in events if event.category is category]
+        for category in EventCategory
+    }
+    sentences = [
+        f"{format_count(len(group), category)}: {_count(group)}."
+        for category, group in groups.items()
+        if group
+    ]
     if drills:
         sentences.append(f"{format_count(len(drills), 'drill')} on this machine: {_count(drills)}.")
     return " ".join([*sentences, "A lab simulates Azure, and supports no control."])
@@ -278,6 +290,9 @@ def _answer_findings(checks: CheckSummary) -> Answer:
     text = f"{len(findings) or 'None'} open at the last check, on {day(checks.last_check_ms)}"
     accepted = sum(bool(finding.accepted_by) for finding in checks.findings)
     health = Health.AT_RISK if findings or accepted else Health.GOOD
+    if unchecked := _count_last_days_without_record(checks):
+        text += f" (no check in the {format_count(unchecked, 'day')} after it)"
+        health = Health.UNKNOWN
     if blockers := sum(finding.is_blocker for finding in findings):
         text += f"; {blockers} would block a recovery"
         health = Health.DOWN
@@ -286,6 +301,10 @@ def _answer_findings(checks: CheckSummary) -> Answer:
     if ended := len(checks.findings) - len(findings) - accepted:
         text += f". {ended} ended in this period"
     return _label_lab(checks, Answer("Findings", f"{text}.", health, details))
+
+
+def _count_last_days_without_record(checks: CheckSummary) -> int:
+    return len(list(takewhile(lambda state: state is BackupDay.NO_RECORD, reversed(checks.days))))
 
 
 def _label_lab(checks: CheckSummary, answer: Answer) -> Answer:

@@ -10,8 +10,8 @@ from drengine.evidence.spreadsheet import escape_name, write_csv
 
 _MEASURES: Final = ("seconds", "bound", "objective_seconds", "objective_is_default", "objective")
 _COLUMNS: Final = (
-    *("event", "listed_as", "where", "category", "class", "runbook", "subject", "began", "last_record"),
-    *("end", "result", "has_failed", "is_for_keys"),
+    *("event", "listed_as", "where", "category", "class", "runbook", "subject"),
+    *("began", "last_record", "end", "result", "has_failed", "is_for_keys"),
     *(f"recovery_time_{name}" for name in _MEASURES),
     *(f"backup_age_{name}" for name in _MEASURES),
     *("stated_start", "deviations", "cancelled_runs", "runs"),

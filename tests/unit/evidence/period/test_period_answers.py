@@ -9,7 +9,7 @@ from support.periods import DAY, FAILED, HOUR, LATE, MINUTE, START, action, chec
 from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.period.answers import Ending, describe_measured, find_ending, list_answers
-from drengine.evidence.period.checks import FindingRow, Gap
+from drengine.evidence.period.checks import BackupDay, FindingRow, Gap
 from drengine.evidence.period.events import CANCELLED_EARLY, EventCategory, EventEnd, Measured
 from drengine.evidence.period.report import LastRestore, Sources, UnreadRecord
 from drengine.runbook.types.runbook import RunClass
@@ -101,6 +101,12 @@ def test_without_a_check_in_azure_backups_and_findings_are_unknown(label):
     assert answer(label).health is Health.UNKNOWN
     assert answer(label, checks=in_lab).health is Health.UNKNOWN
     assert answer(label, checks=checks(findings=[], longest_gap=None)).health is Health.GOOD
+
+
+def test_an_old_check_without_findings_isnt_good():
+    days = [BackupDay.TAKEN] + [BackupDay.NO_RECORD] * 89
+    findings = answer("Findings", checks=checks(days=days, findings=[], last_check_ms=START))
+    assert (findings.health, figures(findings.text)) == (Health.UNKNOWN, ["2027-01-01", "89"])
 
 
 def test_an_accepted_finding_isnt_counted_as_ended():

@@ -49,7 +49,9 @@ def test_a_lab_supports_no_control():
 
 
 def test_a_closed_action_shows_who_closed_it_when_and_why():
-    closed = action(closed_ms=periods.START, closed_by="ines", closing_note="Renewed", was_open=False)
+    closed = action(
+        closed_ms=periods.START, closed_by="ines", closing_note="Renewed", was_open=False
+    )
     actions = section(render_period(report(actions=[closed])), "actions")
     assert re.search(r"2027-01-01 by ines .*Renewed", actions)
 
@@ -84,7 +86,9 @@ def test_the_calendar_has_each_day_once_by_month_or_by_year():
         "2027-02": 28,
         "2027-03": 31,
     }
-    assert [day.first_day.day for day in months["2027-02"] if day.state is BackupDay.NOT_TAKEN] == [10]
+    assert [day.first_day.day for day in months["2027-02"] if day.state is BackupDay.NOT_TAKEN] == [
+        10
+    ]
     decade = periods.crowded_decade()
     years = lay_out_days(decade.period, decade.checks.days)
     assert [sum(part.days for part in year) for year in years.values()][:2] == [365, 366]
