@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import takewhile
+from itertools import accumulate, takewhile
 from typing import Final
 
 from drengine.common.ids import RunId
@@ -23,13 +23,15 @@ from drengine.evidence.period.report import ActionRow, PeriodReport
 from drengine.evidence.text import day, duration_at_most
 from drengine.runbook.types.runbook import RunClass
 
-_MOST_EVENTS: Final = 8
+_MOST_LINES: Final = 8
 _ROOM_FOR_EVENTS: Final = 1_150
 """The characters for the lines of events in all answers together, so that the first sheet fits."""
 
-_MOST_ITEMS: Final = 3
+_ROOM_FOR_LIST: Final = 520
+"""The same for the open findings, and for the open corrective actions."""
+
 _LONGEST_NAME: Final = 32
-_LONGEST_TEXT: Final = 80
+_LONGEST_TEXT: Final = 120
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,6 +183,8 @@ def _describe_lab(events: Sequence[EventRow], drills: Sequence[EventRow]) -> str
 
 
 def _count(events: Sequence[EventRow]) -> str:
+    if len(events) == 1:
+        return find_ending(events[0])
     counts = Counter(map(find_ending, events))
     return ", ".join(f"{counts[ending]} {ending}" for ending in Ending if counts[ending])
 
@@ -192,13 +196,16 @@ def _choose_lines(groups: Sequence[Sequence[EventRow]], estate: str) -> dict[Run
         return list(Ending).index(find_ending(event)), -event.began_ms
 
     events = [event for group in groups for event in sorted(group, key=rank)]
-    lines: dict[RunId, str] = {}
-    for event in events[:_MOST_EVENTS]:
-        line = _describe_event(event, estate)
-        if len(line) + sum(map(len, lines.values())) > _ROOM_FOR_EVENTS:
-            break
-        lines[event.id] = line
-    return lines
+    lines = [_describe_event(event, estate) for event in events[:_MOST_LINES]]
+    return {
+        event.id: line for event, line in zip(events, _fit(lines, _ROOM_FOR_EVENTS), strict=False)
+    }
+
+
+def _fit(lines: Sequence[str], room: int) -> Sequence[str]:
+    """Return as many of the first lines as fit into `room` characters."""
+    count = sum(length <= room for length in accumulate(map(len, lines[:_MOST_LINES])))
+    return lines[:count]
 
 
 def _list_events(events: Sequence[EventRow], lines: Mapping[RunId, str]) -> list[str]:
@@ -257,8 +264,8 @@ def _answer_backups(checks: CheckSummary) -> Answer:
     if counts[BackupDay.NO_RECORD] == len(checks.days):
         return Answer("Backups", f"Unknown: no record for any of the {days}.", Health.UNKNOWN)
     sentences = [f"A backup was taken on {counts[BackupDay.TAKEN]} of {days}."]
-    if counts[BackupDay.NOT_TAKEN]:
-        sentences.append(f"Checked, but none: {format_count(counts[BackupDay.NOT_TAKEN], 'day')}.")
+    if not_taken := counts[BackupDay.NOT_TAKEN]:
+        sentences.append(f"Checked without a backup: {format_count(not_taken, 'day')}.")
     if counts[BackupDay.NO_RECORD]:
         sentences.append(f"No record: {format_count(counts[BackupDay.NO_RECORD], 'day')}.")
     if gap is None:
@@ -278,9 +285,9 @@ def _answer_findings(checks: CheckSummary) -> Answer:
     findings.sort(key=lambda finding: (not finding.is_blocker, finding.since_ms))
     lines = [
         f"Since {day(finding.since_ms)}: {shorten(finding.message, _LONGEST_TEXT)}"
-        for finding in findings[:_MOST_ITEMS]
+        for finding in findings
     ]
-    details = _add_rest(lines, len(findings))
+    details = _add_rest(_fit(lines, _ROOM_FOR_LIST), len(findings))
     if checks.last_check_ms is None:
         text = "Unknown: no check is recorded in this period."
         if findings:
@@ -334,8 +341,8 @@ def _answer_actions(report: PeriodReport) -> Answer:
     if report.open_tasks:
         text += f" Open now: {format_count(report.open_tasks, 'manual task')} from its events."
         health = Health.AT_RISK if health is None else health
-    lines = [_describe_action(action) for action in actions[:_MOST_ITEMS]]
-    return Answer("Actions", text, health, _add_rest(lines, len(actions)))
+    lines = [_describe_action(action) for action in actions]
+    return Answer("Actions", text, health, _add_rest(_fit(lines, _ROOM_FOR_LIST), len(actions)))
 
 
 def _describe_action(action: ActionRow) -> str:

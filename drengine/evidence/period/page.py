@@ -34,6 +34,7 @@ def render_period(
         days=answers.describe_period(report),
         in_azure=in_azure,
         in_lab=in_lab,
+        lab_runs={run for event in in_lab for run in event.runs},
         is_only_lab=not in_azure and (bool(in_lab) or report.checks.is_lab),
         azure_chart=lay_out_times(in_azure),
         lab_chart=lay_out_times(in_lab),

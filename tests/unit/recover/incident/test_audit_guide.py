@@ -2,6 +2,7 @@
 
 import shlex
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,6 @@ from support.journal_story import Story, make_plan
 from unit.recover.incident.incident_home import incident_home
 
 from drengine.engine.state.records import RecordType
-from drengine.evidence.text import utc
 
 __all__ = ["incident_home"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.tools("openssl")]
@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.tools("openssl")]
 PERIOD, SIGN_OFF, EXPORT, TRUST, VERIFY, SCRIPT_TRUST, SCRIPT, EVENT, *WITHOUT_KIT, _, _ = (
     line for block in blocks_of("docs/audit.md", "console") for line in commands_of(block)
 )
+SO_FAR = f"--period 2026-01-01..{datetime.now(UTC).date()}"
 PASSPHRASE = "a long passphrase"
 
 
@@ -32,10 +33,8 @@ def type_line(incident_home, monkeypatch):
     monkeypatch.setattr("click.prompt", lambda *_, **__: PASSPHRASE)
     monkeypatch.setenv("PASSPHRASE", PASSPHRASE)
 
-    period = f"--period {utc(incident_home.store.clock.now_ms())[:4]}"
-
     def type_as(name, line, run=""):
-        _, *words = shlex.split(line.replace("RUN", run).replace("--period 2027-Q1", period))
+        _, *words = shlex.split(line.replace("RUN", run).replace("--period 2027-Q1", SO_FAR))
         has_key_file = any(word.endswith(".key") for word in words)
         passphrase = ["--passphrase", "env:PASSPHRASE"] if has_key_file else []
         return incident_home.command(*words, *passphrase, name=name)
