@@ -119,10 +119,13 @@ def describe_objective(measured: Measured) -> str:
     if measured.target_ms is None:
         return "no objective"
     label = "default objective" if measured.is_default else "objective"
-    reached = str(measured.reached)
-    if measured.is_for_keys and measured.reached is Reached.MET:
-        reached = "met for the keys"
-    return f"{label} {format_duration(measured.target_ms)}: {reached}"
+    return f"{label} {format_duration(measured.target_ms)}: {describe_reached(measured)}"
+
+
+def describe_reached(measured: Measured) -> str:
+    """Return whether an objective was reached. A rehearsal meets it only for the keys."""
+    is_partial = measured.is_for_keys and measured.reached is Reached.MET
+    return "met for the keys" if is_partial else str(measured.reached)
 
 
 def describe_measured(measured: Measured) -> str:

@@ -21,7 +21,7 @@ _MINUTE: Final = 60_000
 _TICKS_MS: Final = tuple(
     minutes * _MINUTE for minutes in (1, 10, 60, 240, 1440, 7 * 1440, 30 * 1440, 365 * 1440)
 )
-_LEFT: Final = 14
+_LEFT: Final = 16
 """The percentage of the width that the labels of an axis take."""
 
 _NO_TIME_Y: Final = 8
@@ -70,6 +70,7 @@ class TimeChart:
 
     points: Sequence[Point]
     ticks: dict[float, str]
+    left: float = _LEFT
 
     @property
     def shapes(self) -> list[Shape]:

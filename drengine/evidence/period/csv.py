@@ -4,6 +4,7 @@ from typing import Final
 
 from drengine.common.text import visible
 from drengine.common.times import utc_seconds
+from drengine.evidence.period.answers import describe_reached
 from drengine.evidence.period.events import EventRow, Measured
 from drengine.evidence.period.report import PeriodReport
 from drengine.evidence.spreadsheet import escape_name, write_csv
@@ -62,7 +63,7 @@ def _list_measures(measured: Measured) -> list[str]:
         "roughly" if len(applying) > 1 else "".join(applying),
         _seconds(measured.target_ms),
         _yes_or_no(measured.is_default),
-        measured.reached,
+        describe_reached(measured),
     ]
 
 

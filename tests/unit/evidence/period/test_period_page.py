@@ -100,6 +100,7 @@ def test_the_csv_file_has_each_events_figures_and_says_which_rows_count():
     assert late["recovery_time_seconds"] == "18000"
     assert late["recovery_time_objective_seconds"] == "14400"
     assert late["recovery_time_objective"] == "missed"
+    assert drill["recovery_time_objective"] == "met for the keys"
     assert (late["where"], drill["where"]) == ("Azure", "lab")
     assert late["listed_as"] != drill["listed_as"]
 
