@@ -17,7 +17,9 @@ LETTER, A4 = (8.5, 11), (8.27, 11.69)
 @pytest.mark.tools("pdftotext")
 def test_a_crowded_record_fits_a_phone_and_its_first_sheet_has_every_answer(browser, tmp_path):
     decade = periods.crowded_decade()
-    report = replace(decade, events=decade.events[:30])  # the rest only makes the tables longer
+    # More rows would only make the tables longer, and axe-core slower.
+    checks = replace(decade.checks, findings=decade.checks.findings[:5])
+    report = replace(decade, events=decade.events[:12], actions=decade.actions[:4], checks=checks)
     page = tmp_path / "record.html"
     page.write_text(render_period(report, is_package=True), "utf-8")
     browser.get(page.as_uri())
