@@ -12,10 +12,11 @@ from math import log
 from typing import Final
 
 from drengine.common.text import format_duration
-from drengine.evidence.period.answers import describe_value, has_tried_nothing
+from drengine.evidence.period.answers import has_tried_nothing
 from drengine.evidence.period.checks import BackupDay
 from drengine.evidence.period.events import EventCategory, EventRow, Measured
 from drengine.evidence.period.period import Period
+from drengine.evidence.text import duration_at_most
 
 _MINUTE: Final = 60_000
 _TICKS_MS: Final = tuple(
@@ -56,8 +57,13 @@ class Point:
     @property
     def label(self) -> str:
         """The time in as few characters as possible; empty if there is none."""
-        value = describe_value(self.event.recovery_time)
-        return value.replace("at least ", "≥").replace("at most ", "≤").replace("roughly ", "≈")
+        time = self.event.recovery_time
+        if time.actual_ms is None:
+            return ""
+        if self.shape is Shape.AT_MOST:
+            return f"≤{duration_at_most(time.actual_ms)}"
+        sign = {Shape.AT_LEAST: "≥", Shape.ROUGHLY: "≈"}.get(self.shape, "")
+        return f"{sign}{format_duration(time.actual_ms)}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -76,6 +76,7 @@ def test_the_chart_has_a_shape_for_each_kind_of_time_and_a_miss_above_its_object
     shapes = [Shape.EXACT, Shape.FOR_KEYS, Shape.AT_LEAST, Shape.AT_MOST, Shape.NO_TIME]
     assert [point.shape for point in points] == shapes
     assert points[0].y < points[0].objective_y < points[1].y < points[3].y
+    assert [point.label for point in points] == ["5h", "1h", "≥1h", "≤0s", ""]
     assert points[2].objective_y is None
 
 
