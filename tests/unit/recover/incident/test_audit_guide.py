@@ -50,7 +50,9 @@ def sign_off_and_verify(type_line):
     type_line("auditor", TRUST)
     printed = type_line("auditor", VERIFY)
     assert "✓ Sign-off by ines" in printed
-    assert "Result accepted" in Path("2027-Q1.verified.html").read_text("utf-8")
+    page = Path(printed.split()[-1]).read_text("utf-8")
+    assert "Result accepted" in page
+    assert "NOT TRUSTED" not in page
 
     shutil.rmtree("for-auditors")
     Path("as-sent").rename("for-auditors")
@@ -81,5 +83,5 @@ def test_the_guide_works_without_a_kit_and_says_that_approvals_are_unsigned(
     for line in WITHOUT_KIT:
         type_line("alone", line, story.run)
     printed, by_script = sign_off_and_verify(type_line)
-    assert "1 approval isn't signed" in printed
+    assert f"nothing proves who approved: {story.run}" in printed
     assert "the approval is not signed" in by_script
