@@ -50,7 +50,8 @@ def _parse_seal(record: KitRecord) -> PublishedSeal:
     digests = [body["manifest"], body["archive"], *body["additions"].values()]
     if not all(re.fullmatch("[0-9a-f]{64}", digest) for digest in digests):
         raise ValueError("it names a file by something else than its digest")
-    return PublishedSeal(RunId(str(body["run"])), *digests[:2], body["additions"])
+    run = RunId(str(body["run"]))
+    return PublishedSeal(run, body["manifest"], body["archive"], body["additions"])
 
 
 def put_seal(kit: Kit, seal: PublishedSeal, signer: Signer) -> None:
