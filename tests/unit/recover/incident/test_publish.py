@@ -19,6 +19,7 @@ from drengine.common.times import DAY_MS
 from drengine.engine.state.notes import SEALED
 from drengine.evidence.operations.review import ReviewRequest, add_review
 from drengine.evidence.operations.verify import verify
+from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
 from drengine.host.home import Home, bundle_folder
 from drengine.host.reporter import Reporter
 from drengine.kit.format.members import remove
@@ -28,6 +29,8 @@ from drengine.kit.options import KitOptions
 from drengine.kit.run_link import KitLink, link_to_kit
 from drengine.kit.seals import read_seals
 from drengine.kit.unpack import trust_folder
+from drengine.protect.check import daily
+from drengine.protect.check.drive_runbook import CheckJob
 from drengine.recover.incident import wrap_up
 from drengine.recover.incident.bundles import _list_lacking
 from drengine.recover.incident.event_evidence import gather_event_evidence
@@ -139,6 +142,19 @@ def test_what_an_outage_or_a_missing_passphrase_has_left_is_published_later(team
     assert team.publish() == (set(), [])
     team.has_passphrase = True
     assert team.publish() == ({run}, [run])
+
+
+@pytest.mark.parametrize("has_person", [True, False])
+def test_a_check_publishes_only_if_a_person_runs_it(team, monkeypatch, has_person):
+    run, check = team.run("cancel"), ReadinessCheck("", "hsm", False, 0, ())
+    monkeypatch.setattr(daily, "_back_up_and_check", lambda *_: check)
+    monkeypatch.setattr(daily, "unknown_hsm_findings", lambda *_: [])
+    monkeypatch.setattr(daily.HsmHistory, "assess", lambda *_: HsmReadiness("hsm", (check,), ()))
+    options = KitOptions(team.site.write_config())
+    access = KitAccess(options, team.open_key, lambda *_: None) if has_person else None
+    job = CheckJob(team.site.home("otto"), kits.SIGN_IN, team.reporter)
+    daily.check_estate(job, options, access=access)
+    assert team.publish("olga") == ({run} if has_person else set(), [])
 
 
 def test_recover_signs_a_new_bundle_for_the_kit_but_leaves_its_upload_for_later(team, monkeypatch):
