@@ -9,6 +9,7 @@ from drengine.evidence.bundle.compare_facts import is_this_build
 from drengine.evidence.operations.period_package import PeriodCheck
 from drengine.evidence.period.checks import BackupDay
 from drengine.evidence.period.events import EventRow
+from drengine.evidence.period.report import PeriodReport
 
 _MOST_NAMED: Final = 3
 
@@ -25,16 +26,10 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
         yield f"  In a LAB: {_count_events(in_lab)}."
     if report.continued:
         yield f"  Continued from earlier periods: {format_count(len(report.continued), 'event')}."
-    checks = report.checks
-    lab = " in a LAB" if checks.is_lab else ""
-    taken = checks.days.count(BackupDay.TAKEN)
-    open_findings = sum(finding.ended_ms is None for finding in checks.findings)
-    yield (
-        f"  Daily checks{lab}: a backup on {taken} of {format_count(len(checks.days), 'day')};"
-        f" {format_count(len(checks.findings), 'finding')}, {open_findings} still open."
-    )
+    yield f"  {_describe_checks(report)}"
     for event, doubts in list(notes.doubts.items())[:_MOST_NAMED]:
-        yield f"⚠ Not verified, so you rely on the signer: {event} ({shorten(doubts[0], 200)})."
+        why = shorten(doubts[0].removeprefix(f"run {event}: "), 150)
+        yield f"⚠ {event} isn't verified, so you rely on the signer: {why}"
     if len(notes.doubts) > _MOST_NAMED:
         more = format_count(len(notes.doubts) - _MOST_NAMED, "more event")
         yield f"⚠ Not verified: {more} (-o json lists all)."
@@ -60,6 +55,17 @@ def list_period_unchecked(check: PeriodCheck) -> list[str]:
         f"Not recomputed: {stated}, the events' own records, the PDF.",
         f"Not checked: {pages}that the records match Azure; that no event or sign-off is missing.",
     ]
+
+
+def _describe_checks(report: PeriodReport) -> str:
+    if not report.sources.checks:
+        return "No daily check is recorded."
+    checks = report.checks
+    lab = " in a LAB" if checks.is_lab else ""
+    days = f"{checks.days.count(BackupDay.TAKEN)} of {format_count(len(checks.days), 'day')}"
+    open_findings = sum(finding.ended_ms is None for finding in checks.findings)
+    findings = f"{format_count(len(checks.findings), 'finding')}, {open_findings} still open"
+    return f"Daily checks{lab}: a backup is recorded for {days}; {findings}."
 
 
 def _count_events(rows: Sequence[EventRow]) -> str:

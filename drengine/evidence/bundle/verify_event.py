@@ -73,7 +73,8 @@ def _verify_sealed(bundle: Path, trust: Trust | None) -> tuple[BundleReport, str
     report = verify_bundle(bundle, trust, takes_unsigned=True)  # the screen names those events
     if not report.problems or _has_false_seal(bundle, trust):
         return report, ""
-    return verify_without_trust(bundle), str(report.problems[0])
+    first = report.problems[0]
+    return verify_without_trust(bundle), first.reason if first.place == bundle.name else str(first)
 
 
 def _has_false_seal(bundle: Path, trust: Trust) -> bool:
