@@ -76,6 +76,7 @@ KIT_VERSION = "application/vnd.drengine.kit-version.v1+json"
 KIT_PEOPLE = ("approvers", "sealers", "tsa", "custodians", "contacts", "job_keys")
 STANDING = "urn:drengine:standing-approval:v1"
 KEPT_IF_SAME = ("ask", "facts", "generation", "approvals", "roles")
+UNSIGNED = "the approval is not signed"
 DECISIONS = {
     "gate.approved": "approve",
     "gate.rejected": "reject",
@@ -910,7 +911,7 @@ class Chain:
         elif self.genesis.get("approvers"):
             self.say(seq, f"the decision of {record['actor']} is not signed")
         elif kind == "gate.approved":
-            notes.append(f"{self.run} record {seq}: the approval is not signed")
+            notes.append(f"{self.run} record {seq}: {UNSIGNED}")
             asked["by"].add(record["actor"])
             asked["urgent"] |= body.get("break_glass") is True
 
@@ -2255,7 +2256,8 @@ def check_run_of_period(folder, row, trust):
     first_failure, first_note = len(failures), len(notes)
     predicate, newest = check_bundle(folder / row["folder"], trust, ())
     found = failures[first_failure:]
-    del failures[first_failure:], notes[first_note:]
+    del failures[first_failure:]
+    notes[first_note:] = [note for note in notes[first_note:] if note.endswith(UNSIGNED)]
     if predicate and predicate["run"] != row["run"]:
         fail(row["folder"], f"has run {predicate['run']}, not {row['run']}")
     doubts = list(filter(NOT_VOUCHED_FOR.search, found))
