@@ -112,6 +112,10 @@ two-years: $(READY)
 	@TWO_YEAR_TEAMS=$(TEAMS) $(BIN)/pytest -q -n 0 tests/situations/test_two_years.py \
 		tests/replay/test_older_kit.py
 
+.PHONY: year
+year: $(READY)
+	@EVERY_DAY=1 $(BIN)/pytest -q -n 0 tests/lab/cli/test_cli_year.py
+
 nights: $(READY)
 	@EVERY_NIGHT=1 $(BIN)/pytest -q -n 0 tests/lab/cli/test_cli_standby_nights.py
 

@@ -6,8 +6,8 @@ compared they run in turn, so that a busy machine slows both.
 
 - start: start-up against an interpreter that imports click; what `--version` must not load.
 - drill: one whole drill, lab included, with the highest memory of its processes.
-- ceremony, journal, database, lab, evidence, checks, comparison, probe, scan, side, pages
-  (`serve_bench`): see the modules of those names.
+- ceremony, journal, database, lab, evidence, checks, comparison, period, probe, scan, side,
+  pages (`serve_bench`): see the modules of those names.
 """
 
 import argparse
@@ -30,6 +30,7 @@ import database_bench
 import evidence_bench
 import journal_bench
 import lab_bench
+import period_bench
 import probe_bench
 import psutil
 import scan_bench
@@ -153,6 +154,7 @@ SECTIONS: Final[Mapping[str, tuple[str, Callable[[], list[Figure]]]]] = {
     "evidence": ("Evidence", evidence),
     "checks": ("Daily checks: after 1,000, beside after ten", checks_bench.measure),
     "comparison": ("Comparing two inventories, beside taking one", comparison_bench.measure),
+    "period": ("The package of a year and of ten, beside that of one event", period_bench.measure),
     "probe": ("The probe: minutes until an alarm, and its cost", probe_bench.measure),
     "scan": ("A scan of ten instances, beside the same reads by az", scan_bench.measure),
     "pages": ("Pages", serve_bench.measure),

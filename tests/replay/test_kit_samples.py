@@ -26,6 +26,7 @@ from support import webhook
 from support.card import commands_on, text_of_page
 
 from drengine.actions.lookup.inventory import parse_inventory
+from drengine.common.times import DAY_MS, utc_text
 from drengine.evidence.report import pdf
 from drengine.host.home import Home
 from drengine.host.reporter import SILENT
@@ -157,6 +158,21 @@ def test_the_run_of_a_merged_runbook_verifies_and_shows_its_own_step(operator):
     operator.say("report", run, "--out", "report")
     steps = operator.say("status", run)["runs"][0]["steps"]
     assert [step["status"] for step in steps if step["step"] == OWN_STEP] == ["succeeded"]
+
+
+@pytest.mark.slow
+def test_a_period_s_report_on_an_empty_machine_has_the_release_s_runs_and_checks(operator):
+    runs = [row for row in operator.then["runs"]["runs"] if row["class"] != "routine"]
+    last_ms = max(row["created_at_ms"] for row in runs)
+    days = f"{utc_text(last_ms - DAY_MS)[:10]}..{utc_text(last_ms + DAY_MS)[:10]}"
+    empty = {"DRENGINE_HOME": str(operator.folder / "reader")}
+    report = operator.say("report", "--period", days, env=empty)
+    listed = [run for event in report["events"] for run in event["runs"]]
+    assert sorted(listed) == sorted(row["run"] for row in runs)
+    assert report["events"][0]["result"] == "recovered, objective missed"
+    assert report["sources"]["checks"] == len(list((operator.folder / "kit/checks").iterdir()))
+    assert "backup taken" in report["checks"]["days"]
+    assert report["sources"]["unread"] == []
 
 
 def test_a_signed_extension_merges_with_today_s_runbook(kit):
