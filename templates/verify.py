@@ -76,7 +76,7 @@ KIT_VERSION = "application/vnd.drengine.kit-version.v1+json"
 KIT_PEOPLE = ("approvers", "sealers", "tsa", "custodians", "contacts", "job_keys")
 STANDING = "urn:drengine:standing-approval:v1"
 KEPT_IF_SAME = ("ask", "facts", "generation", "approvals", "roles")
-UNSIGNED = "the approval is not signed"
+UNSIGNED_NOTE = "the approval is not signed"
 DECISIONS = {
     "gate.approved": "approve",
     "gate.rejected": "reject",
@@ -911,7 +911,7 @@ class Chain:
         elif self.genesis.get("approvers"):
             self.say(seq, f"the decision of {record['actor']} is not signed")
         elif kind == "gate.approved":
-            notes.append(f"{self.run} record {seq}: {UNSIGNED}")
+            notes.append(f"{self.run} record {seq}: {UNSIGNED_NOTE}")
             asked["by"].add(record["actor"])
             asked["urgent"] |= body.get("break_glass") is True
 
@@ -2257,7 +2257,7 @@ def check_run_of_period(folder, row, trust):
     predicate, newest = check_bundle(folder / row["folder"], trust, ())
     found = failures[first_failure:]
     del failures[first_failure:]
-    notes[first_note:] = [note for note in notes[first_note:] if note.endswith(UNSIGNED)]
+    notes[first_note:] = [note for note in notes[first_note:] if note.endswith(UNSIGNED_NOTE)]
     if predicate and predicate["run"] != row["run"]:
         fail(row["folder"], f"has run {predicate['run']}, not {row['run']}")
     doubts = list(filter(NOT_VOUCHED_FOR.search, found))
