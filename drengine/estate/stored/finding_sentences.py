@@ -33,6 +33,7 @@ BACKUP_IS_NEWER: Final = (
 """The only sign in a follow-up's plan, up to 0.8.0, that it left a role to people with a caveat."""
 
 _REGION_SILENT: Final = "its primary region doesn't respond"
+_SAVED_BACKUP: Final = re.compile(r"(mhsm-\S+): \d+ blobs, \d+ bytes")
 _UNANSWERED: Final = re.compile(r"(?:answered|responded with) 50[234]\b")
 
 _EARLIER_SENTENCES: Final = (
@@ -89,3 +90,11 @@ def reports_outage(message: str) -> bool:
 def names_standby(message: str, standbys: Collection[str]) -> bool:
     """Whether a finding of a release up to 0.7.0 is about one of these HSMs, in lower case."""
     return any(word in standbys for word in message.lower().split())
+
+
+def find_saved_backup(passed: Collection[str]) -> str:
+    """Return the backup's folder from what a check has found in order; empty if it took none.
+
+    That sentence is the only record of the backup in a result without the member `backup`.
+    """
+    return next((saved[1] for saved in map(_SAVED_BACKUP.fullmatch, passed) if saved), "")

@@ -6,6 +6,7 @@ from typing import Any
 
 from drengine.engine.state.stored.trait_sentences import find_blocked_losses
 from drengine.estate.check_findings import PROTECTION, CheckFinding, Recommendation
+from drengine.estate.stored.finding_sentences import find_saved_backup
 from drengine.evidence.report.readiness import Gap, ReadinessCheck
 
 
@@ -42,7 +43,7 @@ def parse_check(doc: Any) -> ReadinessCheck:
         ),
         kept=dict(doc.get("kept", {})),
         unsearched=tuple(doc.get("unsearched", ())),
-        backup=str(doc.get("backup", "")),
+        backup=str(doc["backup"]) if "backup" in doc else find_saved_backup(doc["fine"]),
         backup_test=str(doc.get("backup_test", "skipped")),
     )
 

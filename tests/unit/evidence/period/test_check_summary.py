@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from drengine.common.times import DAY_MS, HOUR_MS
-from drengine.estate.check_findings import CheckFinding
+from drengine.estate.check_findings import CheckFinding, as_stored
 from drengine.estate.differences.replacement import REPLACED
 from drengine.evidence.period.check_results import (
     CheckResult,
@@ -16,6 +16,7 @@ from drengine.evidence.period.check_results import (
 from drengine.evidence.period.checks import BackupDay, Gap, summarize_checks
 from drengine.evidence.period.period import Period
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck, stopped_check
+from drengine.evidence.report.stored_check import parse_check
 
 START = 1_798_761_600_000  # 2027-01-01
 WEEK = Period("week", START, START + 7 * DAY_MS)
@@ -147,3 +148,16 @@ def test_a_finding_stays_the_same_when_only_its_figures_change(first, second, is
 def test_a_backup_counts_if_it_is_of_the_recorded_hsm_and_not_unusable(changed, has_backup):
     taken = ReadinessCheck("r-1", "HSM", False, START, (), backup="mhsm-hsm-1")
     assert describe_check("", replace(taken, **changed)).has_backup is has_backup
+
+
+@pytest.mark.parametrize(
+    ("fine", "backup"),
+    [
+        (("hsm is active", "mhsm-hsm-1: 5 blobs, 6506 bytes"), "mhsm-hsm-1"),
+        (("hsm is active",), ""),
+    ],
+)
+def test_a_result_without_the_member_backup_shows_it_in_a_sentence(fine, backup):
+    doc = as_stored(ReadinessCheck("r-1", "hsm", False, START, (), fine=fine))
+    del doc["backup"]
+    assert parse_check(doc).backup == backup
