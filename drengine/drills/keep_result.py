@@ -25,7 +25,7 @@ from drengine.host.reporter import Reporter
 from drengine.protect.period.drills import store_drill
 from drengine.runbook.types.runbook import RunClass
 
-INTERRUPTED: Final = "it was interrupted"
+WAS_INTERRUPTED: Final = "it was interrupted"
 
 
 def describe_drill(runs: Sequence[EvidenceFacts], judgement: Judgement) -> EventRow:

@@ -39,7 +39,7 @@ lazy from drengine.cli.lab.drill_screen import DrillScreen
 lazy from drengine.cli.terminal import Terminal
 lazy from drengine.drills import drill
 lazy from drengine.drills.choose import DrillOptions, choose_request
-lazy from drengine.drills.keep_result import INTERRUPTED, keep_result
+lazy from drengine.drills.keep_result import WAS_INTERRUPTED, keep_result
 lazy from drengine.drills.losses.files import to_json, write_files
 lazy from drengine.drills.losses.play_all import AllRequest, AllResult, choose_all, play_all
 lazy from drengine.drills.processes import Terminated, raise_on_termination
@@ -249,7 +249,7 @@ def drill_command(
         with crashes_in(request.out), raise_on_termination():
             result = drill.run_drill(request, watching)
     except Terminated as interruption:
-        keep_result(request, None, INTERRUPTED, reporter)
+        keep_result(request, None, WAS_INTERRUPTED, reporter)
         output.say_to_stderr(_INTERRUPTED)
         return interruption.exit_code
     except (PlanRefused, StepFailed, VerificationError) as error:  # bad input is no result

@@ -20,7 +20,7 @@ from drengine.common import shell
 from drengine.common.errors import InputError, UsageError
 from drengine.drills.choose import ChosenEstate, DrillOptions, choose_estate, choose_request
 from drengine.drills.durations import forecast_people
-from drengine.drills.keep_result import INTERRUPTED, keep_result
+from drengine.drills.keep_result import WAS_INTERRUPTED, keep_result
 from drengine.drills.loss_kinds import DISASTERS, RUNBOOKS, UNCHOSEN
 from drengine.drills.losses.rows import LossRow, RowStatus, fail_row
 from drengine.drills.own_estate import describe_terms, write_estate_file
@@ -187,7 +187,7 @@ def _play_rows(
         for row_process in started:
             row_process.wait()
         for row_process in running.values():
-            keep_result(row_process.request, None, INTERRUPTED, reporter)
+            keep_result(row_process.request, None, WAS_INTERRUPTED, reporter)
     return rows
 
 
