@@ -22,7 +22,7 @@ def write_verified_page(
     Parameters:
         signature, result: the verifier's lines before and after the sign-offs.
     """
-    path = path.absolute() if path.is_file() else path.resolve()  # never inside a package's folder
+    path = path if path.is_file() else path.resolve()  # never inside a package's folder
     page = render_page(
         "verified.html.j2",
         name=path.name,

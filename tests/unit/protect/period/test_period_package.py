@@ -377,7 +377,7 @@ def test_verify_writes_a_page_with_the_sign_off_and_replaces_no_file(monkeypatch
 
 def test_a_read_only_place_does_not_fail_the_verification(month, monkeypatch):
     sign_off(monkeypatch)
-    write_new, read_only = verified_page.write_new, [Path.cwd()]
+    write_new, read_only = verified_page.write_new, [Path()]
 
     def write_elsewhere(file, *arguments, **options):
         if file.parent in read_only:
