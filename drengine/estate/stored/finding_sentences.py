@@ -33,7 +33,7 @@ BACKUP_IS_NEWER: Final = (
 """The only sign in a follow-up's plan, up to 0.8.0, that it left a role to people with a caveat."""
 
 _REGION_SILENT: Final = "its primary region doesn't respond"
-_SAVED_BACKUP: Final = re.compile(r"(mhsm-\S+): \d+ blobs, \d+ bytes")
+_SAVED_BACKUP: Final = re.compile(r"(mhsm-\S+): \d+ blobs?, \d+ bytes")
 _UNANSWERED: Final = re.compile(r"(?:answered|responded with) 50[234]\b")
 
 _EARLIER_SENTENCES: Final = (
