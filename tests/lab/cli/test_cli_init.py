@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from support.key_derivations import record_derivations
 from support.lifecycle import expiring_blobs
 
+from drengine.cli.evidence.actions import actions
 from drengine.cli.kit.init import init_command
 from drengine.cli.kit.join import join_command
 from drengine.cli.kit.people import people_command
@@ -33,7 +34,7 @@ BACKUPS = "https://contoso-backups.blob.core.windows.net/hsm-backups"
 SIGN = ("--passphrase", "env:PASSPHRASE")
 FIRST = ("--name", "olga", *SIGN)
 FILE = Path("drengine.yaml")
-CLI = click.Group(commands=[init_command, join_command, people_command])
+CLI = click.Group(commands=[actions, init_command, join_command, people_command])
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +60,8 @@ def _in_the_lab(zone, tmp_path, monkeypatch):
 
 
 def run(*words, who="olga"):
-    words = [*map(str, words), "--auth", "environment", "-o", "json"]
+    auth = () if words[0] == "actions" else ("--auth", "environment")
+    words = [*map(str, words), *auth, "-o", "json"]
     done = CliRunner().invoke(CLI, words, env={"DRENGINE_HOME": who}, catch_exceptions=False)
     return json.loads(done.stdout)
 
@@ -195,7 +197,10 @@ def test_people_are_taken_over_and_carried_into_a_new_kit_but_not_revived(zone):
     people("--admit", ada["code"], "--role", "ada=owner", "--export", "old", *SIGN)
     with pytest.raises(KitRefused):
         run("init", "--new-kit", "--kit", "kit", "--yes", *SIGN, who="ada")
+    run("actions", "add", "Find a third owner", "--owner", "olga", *SIGN)
     run("init", "--new-kit", "--kit", "new", "--yes", *SIGN, who="ada")
+    (carried,) = run("actions", "list", who="ada")["actions"]
+    assert (carried["history"][0]["by"], carried["history"][0]["signed_by"]) == ("olga", "ada")
     assert people(who="ada") == {
         "ada": (["operator", "owner"], True),
         "olga": (["operator"], False),
