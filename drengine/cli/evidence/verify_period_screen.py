@@ -28,7 +28,7 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
         yield f"  Continued from earlier periods: {format_count(len(report.continued), 'event')}."
     yield f"  {_describe_checks(report)}"
     for event, doubts in list(notes.doubts.items())[:_MOST_NAMED]:
-        why = shorten(doubts[0].removeprefix(f"run {event}: "), 150)
+        why = shorten(doubts[0], 150)
         yield f"⚠ {event} isn't verified, so you rely on the signer: {why}"
     if len(notes.doubts) > _MOST_NAMED:
         more = format_count(len(notes.doubts) - _MOST_NAMED, "more event")

@@ -54,7 +54,8 @@ def verify_event(top: Path, packaged: PackagedEvent, trust: Trust | None) -> Che
         else:
             reports[evidence], doubt = verify_folder(folder), "it isn't sealed"
         if doubt:
-            doubts.append(f"run {evidence.run}: {doubt}")
+            is_first = evidence.run == packaged.event.id
+            doubts.append(doubt if is_first else f"run {evidence.run}: {doubt}")
     if problems := list(run_problems(reports, "")):
         return CheckedEvent(problems)
     runs = {evidence.run: report.facts for evidence, report in reports.items() if report.facts}
