@@ -631,7 +631,7 @@ objects:
     is_lab: boolean - Whether that run was in a lab.
     missing: string[] - What the run lacks to support it, in sentences.
   PeriodSources:
-    kit_words: string - The words of the kit's version; empty if only a state directory was read.
+    kit_version: integer|null - The number of the kit's version; null if only a state directory was read.
     kit_problem: string - Why the kit itself wasn't read; empty if it was.
     runs: integer - How many runs the period's events have.
     checks: integer - How many results of daily checks were read.

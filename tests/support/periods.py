@@ -89,7 +89,7 @@ def report(**changes):
         actions=[],
         open_tasks=0,
         controls=[],
-        sources=Sources("", "", 0, 0, []),
+        sources=Sources(None, "", 0, 0, []),
     )
     return replace(empty, **changes)
 
@@ -148,5 +148,5 @@ def crowded_decade():
         controls=[
             Covered("SOC 2", "A1.3", "Recovery tests", events[1].run, "partly", 1, False, ("x",))
         ],
-        sources=Sources("honey hotel", sentence, 400, 3000, [UnreadRecord(long_name, sentence)]),
+        sources=Sources(3, sentence, 400, 3000, [UnreadRecord(long_name, sentence)]),
     )

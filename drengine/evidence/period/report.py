@@ -65,11 +65,11 @@ class Sources:
     """What the report was computed from.
 
     Attributes:
-        kit_words: the words of the kit's version; empty if only a state directory was read.
+        kit_version: the number of the kit's version; None if only a state directory was read.
         kit_problem: why this machine's copy was read in place of the kit; else empty.
     """
 
-    kit_words: str
+    kit_version: int | None
     kit_problem: str
     runs: int
     checks: int

@@ -75,7 +75,7 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
         open_tasks=_count_open_tasks(task_list, rows),
         controls=coverage.rows(),
         sources=Sources(
-            kit_words=kit.version.words if kit else "",
+            kit_version=kit.version.number if kit else None,
             kit_problem=_describe_kit_problem(task_list),
             runs=len(run_ids),
             checks=checks.count,

@@ -126,7 +126,7 @@ def test_an_overdue_action_comes_first_even_if_it_was_closed_after_the_period():
 
 @pytest.mark.parametrize(
     "sources",
-    [Sources("", "", 1, 1, [UnreadRecord("x", "unsigned")]), Sources("words", "timeout", 1, 1, [])],
+    [Sources(None, "", 1, 1, [UnreadRecord("x", "unsigned")]), Sources(3, "timeout", 1, 1, [])],
 )
 def test_what_couldnt_be_read_is_among_the_answers(sources):
     assert answer("Incomplete", sources=sources).health is Health.DOWN

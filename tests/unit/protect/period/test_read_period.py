@@ -112,7 +112,7 @@ def test_without_a_kit_the_state_directory_is_enough(team):
     with team.site.home("alone").open() as store:
         story = RecoveryJournals(store).recover(**LOSS)
     report = team.report("alone")
-    assert (list_ids(report["events"]), report["sources"]["kit_words"]) == ([story.run], "")
+    assert (list_ids(report["events"]), report["sources"]["kit_version"]) == ([story.run], None)
     assert story.run in Path(report["files"]["csv"]).read_text()
     assert story.run in Path(report["files"]["record"]).read_text()
 
