@@ -424,8 +424,8 @@ objects:
     runs?: object[] - For the folder of an incident, these keys for each run. The verdict, digests and seal beside it are the recovery's.
     unsealed?: string[] - For the folder of an incident, the runs whose evidence has no seal. With --trust, each is a problem.
     incident?: object|null - For the folder of an incident, judgement, is_protected, consumers, databases and summary (the cause and the times), computed from its runs alone; null if there are problems.
-    package?: object|null - For a package, signer, key, issued, judgement, shortfalls (why a drill has failed), figures, details, actions, stated_start (null, or statements, and recovery_ms and reached by the last of them), sign_offs (like reviews) and ignored; null if there are problems. That of a period has signer, key, issued, figures, sign_offs, ignored, period, unverified (an event's id -> why only the signer vouches for it), unverified_checks (sentences) and unsigned_approvals (ids of events).
-    page?: string|null - For a package, the path of the page that shows its sign-offs; null if it has none, has problems, or no folder is writable.
+    package?: object|null - For a package, signer, key, issued, judgement, shortfalls (why a drill has failed), figures, details, actions, stated_start (null, or statements, and recovery_ms and reached by the last of them), sign_offs (like reviews) and ignored; null if there are problems, unless each is an unverified event of a period. That of a period has signer, key, issued, figures, sign_offs, ignored, period, unverified (an event's id -> why only the signer vouches for it), unverified_checks (sentences) and unsigned_approvals (ids of events).
+    page?: string|null - For a package, the path of the page that shows its sign-offs; null if it has none, package is null, or no folder is writable.
     sealer?: object|null - The person who sealed the bundle, with name and according_to; null if the key is no person's.
     sealed_by?: string|null - The id of the key that sealed the bundle. Like all optional keys, it is absent for an unsealed folder.
     manifest_sha256?: string - The digest of the manifest.

@@ -2021,11 +2021,16 @@ def check_history(files, manifest, earlier, trust):
         check_dropped(files, *known[before][:2])
 
 
+def identify(action):
+    """Two machines can give the same id, so the time of an action's opening belongs to it."""
+    return action["id"], (action.get("history") or [{}])[0].get("at")
+
+
 def check_dropped(files, other, before):
     was, now = (parse(read_file(each, "actions.json")) for each in (before, files))
-    kept = {row["id"] for row in now.get("actions", [])}
+    kept = set(map(identify, now.get("actions", [])))
     for row in was.get("actions", []):
-        if row.get("status") != "closed" and row["id"] not in kept:
+        if row.get("status") != "closed" and identify(row) not in kept:
             fail("actions.json", f"lacks corrective action {row['id']}, open in {other}")
 
 
@@ -2067,8 +2072,7 @@ IGNORED = re.compile(
 ENVELOPE = re.compile(r"signatures/(attestation|reviews/[0-9a-f]{16})\.dsse\.json")
 CHECK = re.compile(r"checks/[^/]+\.json")
 KIT_RECORD = "application/vnd.drengine.kit-record.v1+json"
-NOT_VOUCHED_FOR = re.compile(r"not trusted|trust folder|revoked|no longer valid|not valid yet")
-ALTERED = re.compile(r"^(SHA256SUMS|manifest\.json|openssl/)|does not verify|the digest")
+OVER = ("finished", "cancelled", "rolled back")
 SPECIAL_ON_WINDOWS = re.compile(r"(?i)(^|/)(con|prn|aux|nul|com\d|lpt\d)([./]|$)|\.(/|$)")
 
 
@@ -2230,41 +2234,34 @@ def check_period(folder, statement, signatures, trust):
     """Check the bundles and the daily checks of a period; return what its statement says."""
     rows = [row for event in statement["events"] for row in event["evidence"]]
     require_listed(statement, rows)
-    signed_ms, doubted = millis(statement["issued"]), set(statement["without_evidence"])
-    notes.extend(f"NOT VERIFIED  {event}: its evidence isn't in the package" for event in doubted)
-    for event in statement["events"]:
-        for row in event["evidence"]:
-            doubt, newest = check_run_of_period(folder, row, trust)
-            signed_ms = max(signed_ms, newest)
-            if doubt:
-                doubted.add(event["event"]["id"])
-                notes.append(f"NOT VERIFIED  {row['folder']}: {doubt}")
+    for event in statement["without_evidence"]:
+        fail(event, "its evidence isn't in the package")
+    trust.takes_unsigned = True  # a period may have a practice; each such approval gets a note
+    times = [check_run_of_period(folder, row, statement["files"], trust) for row in rows]
+    signed_ms = max([millis(statement["issued"]), *times])
     step("checks", lambda: check_daily_checks(folder, statement, trust))
     sealed_in_time(signatures, trust.sealers, signed_ms, ())
     notes.append("not checked: the figures, and that no event, run or daily check is missing")
-    count = len(statement["events"]) + len(statement["without_evidence"])
-    return {"period": statement["period"], "events": count, "doubted": len(doubted)}
+    return {"period": statement["period"], "events": len(statement["events"])}
 
 
-def check_run_of_period(folder, row, trust):
-    """Return why only the package's signer vouches for a run, and its newest record's time.
-
-    People leave, and keys are revoked. That is a doubt about their runs, and fails no others.
-    """
+def check_run_of_period(folder, row, signed_files, trust):
+    """Check a run's bundle, and return its newest record's time. Only an open run may lack one."""
     if not row["is_sealed"]:
-        return "it isn't sealed", 0
+        name = f"{row['folder']}/facts.json"
+        require(name in signed_files, f"{name} is missing")
+        if parse(read_file({name: folder / name}, name, MAX_FILE))["status"] in OVER:
+            fail(row["folder"], "has ended, but isn't sealed")
+        else:
+            notes.append(f"NOT VERIFIED  {row['folder']}: it is still open, and so isn't sealed")
+        return 0
     first_failure, first_note = len(failures), len(notes)
     predicate, newest = check_bundle(folder / row["folder"], trust, ())
-    found = failures[first_failure:]
-    del failures[first_failure:]
+    failures[first_failure:] = [f"{row['folder']}: {line}" for line in failures[first_failure:]]
     notes[first_note:] = [note for note in notes[first_note:] if note.endswith(UNSIGNED_NOTE)]
     if predicate and predicate["run"] != row["run"]:
         fail(row["folder"], f"has run {predicate['run']}, not {row['run']}")
-    doubts = list(filter(NOT_VOUCHED_FOR.search, found))
-    if doubts and not any(map(ALTERED.search, found)):
-        return doubts[0], newest
-    failures.extend(f"{row['folder']}: {line}" for line in found)
-    return "", newest
+    return newest
 
 
 def read_check_signers(trust):
@@ -2365,7 +2362,7 @@ def verdict(bundle, predicate):
         tell(f"{bundle} does not verify: {len(failures)} failure(s)")
         return 9
     if "period" in predicate:
-        events = f"{predicate['events']} event(s), {predicate['doubted']} of them NOT VERIFIED"
+        events = f"{predicate['events']} event(s)"
         tell(f"OK  PERIOD {predicate['period']}: {events} (no figure is recomputed here)")
         return 0
     lab = " in a LAB" if predicate["lab"] else ""

@@ -198,7 +198,7 @@ def _period_json(path: Path, check: PeriodCheck) -> dict[str, Any]:
     """Return the keys that each verification has. A period has no verdict or checksum file."""
     return {
         "folder": str(path),
-        "problems": [],
+        "problems": [str(problem) for problem in check.problems],
         "notes": list_period_unchecked(check),
         "verdict": None,
         "losses": check.notes.losses,

@@ -27,23 +27,25 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
     if report.continued:
         yield f"  Continued from earlier periods: {format_count(len(report.continued), 'event')}."
     yield f"  {_describe_checks(report)}"
-    for event, doubts in list(notes.doubts.items())[:_MOST_NAMED]:
-        why = shorten(doubts[0], 150)
-        yield f"⚠ {event} isn't verified, so you rely on the signer: {why}"
-    if len(notes.doubts) > _MOST_NAMED:
-        more = format_count(len(notes.doubts) - _MOST_NAMED, "more event")
-        yield f"⚠ Not verified: {more} (-o json lists all)."
     yield from (f"⚠ {doubt[0].upper()}{doubt[1:]}." for doubt in check.check_doubts[:_MOST_NAMED])
     if len(check.check_doubts) > _MOST_NAMED:
         yield "⚠ More daily checks aren't verified (-o json lists all)."
+    if notes.unsealed:
+        yield f"⚠ Not sealed, so you rely on the signer: {_name(notes.unsealed)}."
     if notes.unsigned:
         yield f"⚠ Approvals aren't signed, so nothing proves who approved: {_name(notes.unsigned)}."
     if notes.break_glass:
         runs = list(dict.fromkeys(use["run"] for use in notes.break_glass))
         yield f"⚠ BREAK-GLASS was used, so one approval was enough: {_name(runs)}."
     if unread := report.sources.unread:
-        yield f"⚠ The record names {format_count(len(unread), 'record')} that couldn't be read."
+        records = format_count(len(unread), "record")
+        yield f"⚠ The record names {records} that couldn't be read or verified."
     yield from (f"· {line}" for line in list_period_unchecked(check))
+    if notes.doubts:
+        events = format_count(len(notes.doubts), "event doesn't", "events don't")
+        yield f"✗ {events} verify (-o json lists all). Do not rely on figures that include:"
+        for event, doubts in list(notes.doubts.items())[:_MOST_NAMED]:
+            yield f"  {event}: {shorten(doubts[0], 150)}"
 
 
 def list_period_unchecked(check: PeriodCheck) -> list[str]:

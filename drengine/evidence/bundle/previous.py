@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from drengine.common.canonical_json import parse_canonical, parse_line
+from drengine.common.json_values import mapping, objects, text
 from drengine.engine.journal.verify import Problem
 from drengine.engine.trust.check_approval import why_not_sealed, why_revoked
 from drengine.engine.trust.dsse import Envelope, parse_json, read_envelope
@@ -142,16 +143,16 @@ def history_problems(
     return problems
 
 
-def open_actions(doc: Any) -> dict[str, Mapping[str, Any]]:
-    """Return id -> corrective action that is not closed."""
-    rows = doc.get("actions") if isinstance(doc, dict) else None
-    if not isinstance(rows, list):
-        return {}
-    return {
-        str(row["id"]): row
-        for row in rows
-        if isinstance(row, dict) and "id" in row and row.get("status") != "closed"
-    }
+def open_actions(doc: Any) -> list[Mapping[str, Any]]:
+    """Return the corrective actions that are not closed."""
+    rows = objects(mapping(doc).get("actions"))
+    return [row for row in rows if "id" in row and row.get("status") != "closed"]
+
+
+def _identify(action: Mapping[str, Any]) -> tuple[str, str]:
+    """Return an action's id and when it was opened, because two machines can give the same id."""
+    opening, *_ = objects(action.get("history")) or [{}]
+    return str(action.get("id")), text(opening.get("at"))
 
 
 def _dropped_action_problems(check: FolderCheck, previous: EarlierBundle) -> list[Problem]:
@@ -161,9 +162,8 @@ def _dropped_action_problems(check: FolderCheck, previous: EarlierBundle) -> lis
         current_doc = parse_json(check.document(ACTIONS) or b"")
     except ValueError as error:
         return [Problem(ACTIONS, f"cannot be compared with {previous.path}: {error}")]
-    rows = current_doc.get("actions", []) if isinstance(current_doc, dict) else []
-    current_ids = {str(row.get("id")) for row in rows if isinstance(row, dict)}
+    kept = set(map(_identify, objects(mapping(current_doc).get("actions"))))
     return [
         Problem(ACTIONS, f"lacks corrective action {name}, which was open in {previous.path}")
-        for name in sorted(open_actions(previous_doc).keys() - current_ids)
+        for name, _ in sorted(set(map(_identify, open_actions(previous_doc))) - kept)
     ]

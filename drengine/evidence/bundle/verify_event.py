@@ -1,9 +1,8 @@
 """Verify the evidence of one event in the package of a period, and compute its row again.
 
 Evidence that contradicts itself is a problem of the package, because its writer leaves that out.
-Evidence that the trust folder doesn't vouch for is only a doubt about its event: over years, people
-leave and keys are revoked. It then counts like unsealed evidence, on the word of the package's
-signer.
+Evidence that the trust folder doesn't vouch for is a doubt about its event. That fails the
+verification as well, but the other events are still shown, since over years keys get revoked.
 """
 
 from collections.abc import Iterator, Sequence
@@ -14,6 +13,7 @@ from drengine.common.canonical_json import parse_line
 from drengine.engine.journal.codec import MAX_LINE_BYTES, records_of
 from drengine.engine.journal.verify import Problem
 from drengine.engine.state.first_record import as_first_record
+from drengine.engine.state.run import RunStatus
 from drengine.engine.trust.check_approval import why_not_sealed
 from drengine.engine.trust.dsse import read_envelope
 from drengine.engine.trust.trust_folder import Trust
@@ -35,7 +35,7 @@ class CheckedEvent:
 
     Attributes:
         runs: the main run first.
-        doubts: why only the package's signer vouches for some of them.
+        doubts: why only the package's signer vouches for some of those that have ended.
     """
 
     problems: Sequence[Problem]
@@ -52,7 +52,7 @@ def verify_event(top: Path, packaged: PackagedEvent, trust: Trust | None) -> Che
         if evidence.is_sealed:
             reports[evidence], doubt = _verify_sealed(folder, trust)
         else:
-            reports[evidence], doubt = verify_folder(folder), "it isn't sealed"
+            reports[evidence], doubt = _verify_unsealed(folder)
         if doubt:
             is_first = evidence.run == packaged.event.id
             doubts.append(doubt if is_first else f"run {evidence.run}: {doubt}")
@@ -65,6 +65,13 @@ def verify_event(top: Path, packaged: PackagedEvent, trust: Trust | None) -> Che
     if problems := list(_compare_first_records(top, packaged)):
         return CheckedEvent(problems)
     return CheckedEvent((), order_runs(event, list(runs.values())), doubts)
+
+
+def _verify_unsealed(folder: Path) -> tuple[VerifyReport, str]:
+    """Return a folder's result, and a doubt unless its run is open, and so can't be sealed yet."""
+    report = verify_folder(folder)
+    is_open = report.facts is not None and not RunStatus(report.facts.status).is_over
+    return report, "" if is_open else "it has ended, but isn't sealed"
 
 
 def _verify_sealed(bundle: Path, trust: Trust | None) -> tuple[BundleReport, str]:

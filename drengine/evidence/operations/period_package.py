@@ -65,7 +65,7 @@ class EventNotes:
 
 @dataclass(frozen=True, slots=True)
 class PeriodCheck:
-    """The package of a period that has no problems.
+    """The package of a period that is intact, and agrees with its evidence.
 
     Attributes:
         report: with the rows and checks that follow from the package's evidence.
@@ -76,7 +76,12 @@ class PeriodCheck:
     report: PeriodReport
     notes: EventNotes
     check_doubts: Sequence[str]
-    problems: Sequence[Problem] = ()
+
+    @property
+    def problems(self) -> list[Problem]:
+        """Why events aren't verified. The package of such an event alone would be refused, too."""
+        doubts = self.notes.doubts
+        return [Problem(event, why) for event in doubts for why in doubts[event]]
 
     def to_json(self) -> dict[str, Any]:
         """Return who has signed, the figures, and what only the signer vouches for."""

@@ -362,7 +362,7 @@ def _point_to_open_tasks(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
 def _name_temporary_roles(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
     """Add the roles that open repairs have left, if the check stopped before it read the roles."""
     if not check.inventory:
-        with suppress(DrError, OSError), open_index(kit.home, kit) as index:
+        with suppress(DrError, OSError), open_index(kit.home, kit, with_joins=False) as index:
             open_runs = filter(None, (incident.open_run for incident in index.incidents))
             roles = [
                 role for run in open_runs for role in find_temporary_roles(index.view(run.run))
@@ -374,7 +374,7 @@ def _name_temporary_roles(kit: Kit, check: ReadinessCheck) -> ReadinessCheck:
 def _open_run_findings(kit: Kit) -> list[CheckFinding]:
     """Return the mistakes in the runbooks of open runs; none if the incidents can't be read."""
     mistakes: list[CheckFinding] = []
-    with suppress(DrError, OSError), open_index(kit.home, kit) as index:
+    with suppress(DrError, OSError), open_index(kit.home, kit, with_joins=False) as index:
         for run in filter(None, (incident.open_run for incident in index.incidents)):
             if plan := index.view(run.run).plan:
                 mistakes += findings.open_run_findings(run.run, plan.root)

@@ -11,7 +11,7 @@ from drengine.azure.blocking_calls import DaemonThreads
 from drengine.common.canonical_json import canonical, sha256_hex
 from drengine.common.errors import InputFileError
 from drengine.common.gather import AT_ONCE
-from drengine.common.times import DAY_MS, MINUTE_MS
+from drengine.common.times import DAY_MS, MINUTE_MS, utc_text
 from drengine.evidence.period.check_results import (
     CheckResult,
     ShownFinding,
@@ -47,6 +47,10 @@ from drengine.runs.past_checks.lost_resources import ResourceTracker
 lazy from drengine.protect.readiness.assess import LocalRuns
 
 _UNREACHABLE: Final = "the kit can't be used, and this machine has no copy of it"
+_IN_OLD_KIT: Final = (
+    "this kit replaced another one on that day, which has the earlier runs and checks."
+    " 'drengine explain kit' says how to report on them"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +120,8 @@ class _KitChecks:
     def read(self, period: Period) -> list[CheckResult]:
         """Return the period's results, and earlier ones back to a check that read everything."""
         during, earlier, just_after = [], [], []
-        for name in self.kit.names(CHECKS):
+        names = list(self.kit.names(CHECKS))
+        for name in names:
             signed_ms = time_in_name(name)
             if signed_ms is None or signed_ms in period:
                 during.append(name)
@@ -125,7 +130,12 @@ class _KitChecks:
             elif signed_ms < period.end_ms + DAY_MS:  # a check is signed when it ends
                 just_after.append(name)
         results = list(self._read_all(just_after))
-        self.unread.clear()  # the next period's report names them
+        began_ms = self.kit.chain[0].at_ms
+        oldest = self._read_all(names[-1:] if period.start_ms < began_ms else [])
+        has_earlier_kit = any(result.is_carried for result in oldest)
+        self.unread.clear()  # the reports of their own periods name them
+        if has_earlier_kit:
+            self.unread.append(UnreadRecord(f"all before {utc_text(began_ms)[:10]}", _IN_OLD_KIT))
         results += self._read_all(during)
         results += self._read_until_known(earlier)
         return [result for result in results if result.at_ms < period.end_ms]

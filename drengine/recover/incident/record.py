@@ -80,6 +80,7 @@ class RecordPlace:
         ended_drill: the command of a drill whose lab and runs are removed; else empty.
         people: those whom the main run knows, with their keys.
         is_package: the record is for the auditor's package, and can't be completed there.
+        kit_id: the main run's kit, if it has one. The record names no action of another kit.
     """
 
     folder: Path
@@ -88,6 +89,7 @@ class RecordPlace:
     ended_drill: str = ""
     people: ApproverRegister | None = None
     is_package: bool = False
+    kit_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +286,8 @@ def read_record(home: Home, runs: Sequence[EvidenceFacts], place: RecordPlace) -
     main_run = runs[0]
     details = read_details(home.folder, [facts.run for facts in runs])
     tests = {"every_ms": details.get(TEST_EVERY, {}).get("value")}
-    follow_up = follow_up_of(read_actions_document(home.folder) | {"tests": tests}, main_run)
+    actions = read_actions_document(home.folder, place.kit_id)
+    follow_up = follow_up_of(actions | {"tests": tests}, main_run)
     sign_offs: list[tuple[str, CheckedReview]] = []
     for bundle, run in place.bundles.items():
         check = FolderCheck(bundle)

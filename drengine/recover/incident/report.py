@@ -62,6 +62,7 @@ from drengine.runs.approvers import current_approvers
 from drengine.runs.history.events import event_of
 from drengine.runs.history.later_switches import list_plain_switches
 from drengine.runs.history.task_checklist import Task
+from drengine.runs.history.task_closures import kit_of_run
 from drengine.runs.reports.corrective_actions import add_to_record
 from drengine.runs.reports.report import actions_document
 from drengine.runs.reports.shared_records import share_records
@@ -297,10 +298,11 @@ def _describe_place(
 ) -> RecordPlace:
     sealed = {folder / entry.folder: entry.run for entry in evidence if entry.is_sealed}
     intact = {bundle: run for bundle, run in sealed.items() if is_intact(bundle)}
-    people = None
+    people, kit_id = None, ""
     with suppress(JournalDamaged):  # then no sign-off counts as verified
         people = current_approvers(index.store, main_run)
-    return RecordPlace(folder, evidence, intact, ended_drill, people)
+        kit_id = kit_of_run(index.store, main_run).id
+    return RecordPlace(folder, evidence, intact, ended_drill, people, kit_id=kit_id)
 
 
 def _instruction_files(index: Index, tasks: Sequence[Task]) -> Iterator[tuple[str, bytes]]:

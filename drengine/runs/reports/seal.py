@@ -111,7 +111,7 @@ def _read_previous(previous: Path) -> tuple[JsonObject, list[str]]:
     try:
         bundle = read_earlier(previous, None)
         link = {"run": str(bundle.manifest["run"]), "manifest_sha256": bundle.manifest_sha256}
-        return link, list(open_actions(parse_json(bundle.actions)))
+        return link, [str(row["id"]) for row in open_actions(parse_json(bundle.actions))]
     except (OSError, ValueError, KeyError) as error:
         raise InputError(
             f"--previous {previous}: it is not a sealed bundle ({error}); nothing was sealed"

@@ -12,11 +12,9 @@ from drengine.evidence.corrective_actions_store import (
     STATED_START,
     TEST_EVERY,
 )
-from drengine.evidence.entries import CLOSED, STATES, Entry, EntryKind, number_of, read_entry
+from drengine.evidence.entries import STATES, Entry, EntryKind, number_of, read_entry
 from drengine.evidence.record_fields import RECORD_FIELDS
-from drengine.kit.format.records import KitRecord
 from drengine.kit.format.signed import untrusted
-from drengine.kit.format.version import OPERATOR
 from drengine.kit.kit import Kit
 from drengine.kit.team_records import ACTIONS, ADDITIONS, read_team_records
 
@@ -93,22 +91,13 @@ def read_kit_entries(kit: Kit) -> SignedEntries:
         except ValueError as error:
             signed.unread[record.name] = str(error)
             continue
-        flaw = _find_flaw(kit, record, entry)
+        # What was signed before its signer left still counts, or past periods would change.
+        flaw = f"signed with a revoked key of {record.by}" if record.is_revoked else ""
         if flaw and not entry.action:
             signed.unread[record.name] = flaw
         else:
             signed.entries.append(replace(entry, flaw=flaw))
     return signed
-
-
-def _find_flaw(kit: Kit, record: KitRecord, entry: Entry) -> str:
-    """Say why an entry doesn't count. As with a manual task, a leaver could backdate a closure."""
-    if record.is_revoked:
-        return f"signed with a revoked key of {record.by}"
-    operators = {person.name for person in kit.content.people.with_role(OPERATOR)}
-    if entry.fields.get("status") == CLOSED and record.by not in operators:
-        return f"signed by {record.by}, who is no longer an operator"
-    return ""
 
 
 def put_entries(kit: Kit, entries: Iterable[Entry], signer: Signer) -> None:

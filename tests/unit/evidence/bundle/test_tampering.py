@@ -857,6 +857,7 @@ def chain(make_bundle, tmp_path_factory, signers):
     """A first bundle, an honest second one, a fork that drops an action, and one with no past."""
     place = tmp_path_factory.mktemp("chain")
     opened = {"schema": "drengine/actions/v1", "actions": [{"id": "CA-1", "status": "open"}]}
+    namesake = {"id": "CA-1", "status": "open", "history": [{"at": "2026-11-01T00:00:00.000Z"}]}
     first = make_bundle(place / "1", actions=opened)
     named = {
         "run": first.name,
@@ -874,6 +875,7 @@ def chain(make_bundle, tmp_path_factory, signers):
         "fork": later("3", previous=named),
         "third": later("4", actions=opened, previous={**named, "manifest_sha256": "0" * 64}),
         "alone": later("5", actions=opened),
+        "namesake": later("6", actions={**opened, "actions": [namesake]}, previous=named),
     }
 
 
@@ -885,6 +887,7 @@ def chain(make_bundle, tmp_path_factory, signers):
         ("third", ["second"], "not given"),  # 26b: reordered, or one left out
         ("alone", ["first"], "names no bundle before it"),
         ("fork", ["first"], "lacks corrective action CA-1"),  # 30
+        ("namesake", ["first"], "lacks corrective action CA-1"),
     ],
 )
 def test_the_chain_of_bundles_is_followed_by_both(

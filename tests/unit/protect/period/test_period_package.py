@@ -33,6 +33,7 @@ from drengine.host.home import Home, bundle_folder
 from drengine.kit.journals import KitCopy
 from drengine.kit.manage_people import export_folders
 from drengine.protect.period import package as writer
+from drengine.recover.incident import event_evidence
 from drengine.runs.past_checks.history import HsmHistory
 from drengine.runs.reports.seal import SealOptions, seal
 from drengine.testing import verify_package
@@ -176,10 +177,12 @@ def test_the_package_has_each_events_record_and_no_journal_of_a_check(month, fil
     package = result["package"]
     assert package["figures"]["events"].keys() == set(events)
     assert package["figures"]["backup_days"].count(BackupDay.TAKEN) == 2
-    assert (result["unsealed"], [*package["unverified"]]) == ([month.unfinished],) * 2
+    assert (result["unsealed"], package["unverified"]) == ([month.unfinished], {})
     assert (package["unsigned_approvals"], result["page"]) == ([month.test], None)
     printed = script("a.zip", "trust")
-    assert "3 event(s), 2 of them NOT VERIFIED" in printed  # the test's approvals aren't signed
+    assert "3 event(s)" in printed
+    assert f"NOT VERIFIED  events/{month.unfinished}" in printed
+    assert "the approval is not signed" in printed
     assert "2 daily check(s) are signed" in printed
 
 
@@ -314,20 +317,23 @@ def test_a_forged_signature_inside_a_signed_package_is_refused(month, files):
         script("a.zip", "trust", code=9)
 
 
-def test_keys_that_the_trust_folder_lacks_cast_doubt_only_on_what_they_signed(month):
+def test_a_seal_whose_key_the_trust_folder_lacks_fails_and_hides_no_other_event(month):
     shutil.rmtree("trust")
     Path("olga.pem").write_text(public_pem(kits.private_key("olga")))
     printed = script("key", "trust", "trust", "olga", "--public", "olga.pem", "--sealer")
     assert kits.signer("olga").keyid in printed
-    package = verify()["package"]
-    assert package["unverified"].keys() == {month.test, month.unfinished}
+    result = verify(9)
+    package = result["package"]
+    assert (package["unverified"].keys(), len(package["figures"]["events"])) == ({month.test}, 3)
+    assert result["problems"][0].startswith(month.test)
+    assert not verify_package("a.zip", trust="trust").is_valid
     assert len(package["unverified_checks"]) == 1
-    printed = script("a.zip", "trust")
-    assert f"NOT VERIFIED  events/{month.test}" in printed
+    printed = script("a.zip", "trust", code=9)
+    assert f"FAILED  events/{month.test}" in printed
     assert "NOT VERIFIED  2 daily check(s)" in printed
 
 
-def test_an_event_with_damaged_evidence_is_named_and_fails_no_other(month, monkeypatch):
+def test_an_event_with_damaged_evidence_is_named_and_hides_no_other(month, monkeypatch):
     gather = writer.gather_event_evidence
 
     def gather_damaged(task_list, runs, signer, folder):
@@ -338,8 +344,16 @@ def test_an_event_with_damaged_evidence_is_named_and_fails_no_other(month, monke
     monkeypatch.setattr(writer, "gather_event_evidence", gather_damaged)
     report = command("report", "--period", "2026-11", "--package", "b.zip", "-o", "json")
     assert [record["name"] for record in report["sources"]["unread"]] == [month.test]
-    assert verify(path="b.zip")["package"]["unverified"].keys() == {month.test, month.unfinished}
-    assert f"NOT VERIFIED  {month.test}" in script("b.zip", "trust")
+    assert verify(9, "b.zip")["package"]["unverified"].keys() == {month.test}
+    assert f"FAILED  {month.test}" in script("b.zip", "trust", code=9)
+
+
+def test_a_run_that_has_ended_does_not_verify_without_its_seal(month, monkeypatch):
+    monkeypatch.setattr(event_evidence, "_choose_bundle", lambda *_: None)
+    monkeypatch.setattr(event_evidence, "_seal_if_ended", lambda *_: None)
+    command("report", "--period", "2026-11", "--package", "b.zip")
+    assert verify(9, "b.zip")["package"]["unverified"].keys() == {month.incident, month.test}
+    assert f"FAILED  events/{month.test}" in script("b.zip", "trust", code=9)
 
 
 def test_too_much_evidence_is_refused_before_any_is_gathered(monkeypatch):

@@ -179,9 +179,10 @@ def test_a_result_that_is_carried_to_a_new_kit_counts_on_the_day_of_its_check(si
     with site.open() as old_kit, new.open() as kit:
         HsmHistory.read_to_carry(old_kit, HSM).carry_to(kit, signer("olga"))
         kit.flush()
-    summary = read(new)[0].summary
-    assert summary.days[:3] == (B, NONE, NONE)
-    assert [row.rule for row in summary.findings] == [JOB_SAS]
+    records = read(new)[0]
+    assert records.summary.days[:3] == (B, NONE, NONE)
+    assert [row.rule for row in records.summary.findings] == [JOB_SAS]
+    assert [record.name.startswith("all before") for record in records.unread] == [True]
 
 
 def test_this_machines_copy_is_read_while_the_kit_is_down(site):

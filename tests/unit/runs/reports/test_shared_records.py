@@ -200,12 +200,18 @@ def test_a_change_follows_one_from_a_clock_that_is_ahead_and_keeps_its_own_time(
     assert (row["status"], row["history"][-1]["at"] < next_year) == ("open", True)
 
 
-@pytest.mark.parametrize("revoked", [False, True], ids=["has left", "revoked"])
-def test_a_former_operators_action_stays_and_their_closure_does_not_count(site, olga, sam, revoked):
+def test_a_closure_outlasts_its_operators_leaving(site, olga, sam):
+    sam.add("Mend")
+    sam.set("CA-1", "closed")
+    site.change(change_people(remove, "sam", sam.now_ms + 1000))
+    assert olga.states() == {"Mend": "closed"}
+
+
+def test_a_revoked_keys_action_stays_and_its_closure_does_not_count(site, olga, sam):
     sam.add("Mend")
     sam.set("CA-1", "closed")
     assert olga.states() == {"Mend": "closed"}
-    site.change(revoke("sam") if revoked else change_people(remove, "sam", sam.now_ms + 1000))
+    site.change(revoke("sam"))
     (row,) = olga.rows()
     assert (row["status"], "sam" in row["history"][-1]["flaw"]) == ("open", True)
     olga.set("CA-1", "closed")
