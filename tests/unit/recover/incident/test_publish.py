@@ -280,7 +280,7 @@ def test_the_package_of_an_exercise_is_the_same_on_a_machine_without_the_run(
     incident_home, monkeypatch
 ):
     module = "drengine.cli.evidence.write_package"
-    monkeypatch.setattr(f"{module}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{module}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{module}.why_no_pdf", lambda: "it is slow")
     site, run = incident_home.site, RecoveryJournals(incident_home.store, "drill").recover().run
     KitCopy(incident_home.kit, incident_home.store, run, kits.signer("olga")).update()
