@@ -551,6 +551,7 @@ objects:
     run: string - Its main run; empty for a drill that ended without a result.
     runs: string[] - All its runs, the oldest first.
     category: EventCategory - Why it took place.
+    scope: EventScope - What its runbook is for. A test with "no recovery" isn't counted as one.
     run_class: RunClass - The class of its main run.
     is_lab: boolean - Whether it was in a lab instead of Azure.
     runbook: string - The runbook of its main run.
@@ -569,6 +570,8 @@ objects:
     deviations: integer - How many deviations its runs have recorded.
     cancelled_runs: integer - How many of its runs were cancelled.
     stated_start: string - What follows from a start that was stated after sealing, for people; may be empty.
+    stated_time: Measured|null - The recovery time by that start; null if none follows.
+    protection: string - Whether the estate is ready for another loss, for people; empty unless it is a recovery.
   Measured:
     actual_ms: integer|null - The measured time; null if there is none.
     target_ms: integer|null - The objective; null if there is none.
@@ -607,6 +610,7 @@ objects:
     is_blocker: boolean - It would block a recovery.
     accepted_by: string - Who has accepted it; empty if no one has.
     accepted_note: string - Why.
+    key: string - Is the same in each row of a finding that has returned.
   PeriodAction:
     id: string - The action's id.
     title: string - What has to be done.
@@ -651,6 +655,7 @@ objects:
     began_ms: integer - When its first run was created.
     verdict: Verdict - The sealed verdict of the main run.
     result: string - The event's present result, for people.
+    headline: string - The result with its reservation and the estate's protection, for people.
     reservation: string - That something is lost or left to do, for people; may be empty.
     health: =good|=at_risk|=unknown|=down - How the result is shown.
     rto_ms: integer|null - The measured recovery time, not the objective; null if there is none.

@@ -17,7 +17,7 @@ from drengine.evidence.event.identity import EventRole
 from drengine.evidence.event.roster import RowKind, RowState
 from drengine.evidence.event.stated_start import StartStatement
 from drengine.evidence.period.checks import BackupDay
-from drengine.evidence.period.events import EventCategory, EventEnd
+from drengine.evidence.period.events import EventCategory, EventEnd, EventScope
 from drengine.runbook.types.findings import Severity
 from drengine.runbook.types.plan import CloudIdentity
 from drengine.runbook.types.runbook import RunClass
@@ -39,6 +39,7 @@ _ENUMS: Final = frozendict({
         EventCategory,
         EventEnd,
         EventRole,
+        EventScope,
         Reached,
         RowKind,
         RowState,

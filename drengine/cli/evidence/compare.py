@@ -96,8 +96,7 @@ def trends_command(*, kit: KitOptions, output_format: str) -> int:
 def _format_trend(row: dict[str, Any]) -> Iterator[str]:
     """Yield an event's result, and below it what was measured."""
     banner = output.banner(row["class"], lab=row["lab"])
-    result = ", ".join(filter(None, (row["result"], row["reservation"])))
-    yield f"{banner} {row['event']} {utc(row['began_ms'])}  {row['runbook']}: {result}"
+    yield f"{banner} {row['event']} {utc(row['began_ms'])}  {row['runbook']}: {row['headline']}"
     if row["result"] == CANCELLED_EARLY or not row["run"]:
         return
     rto, rpo = _format_objective(row, "rto"), _format_objective(row, "rpo")

@@ -40,8 +40,6 @@ _MAX_BYTES: Final = 100_000
 _DIGEST_DIGITS: Final = 16
 _LONGEST_NAME: Final = 100
 
-UNKNOWN_KEY: Final = "the trust folder does not know its key, so that its signature was not checked"
-
 
 @dataclass(frozen=True, slots=True)
 class Review:
@@ -314,7 +312,7 @@ def why_not_trusted(
     (signature,) = envelope.signatures
     owner = register.owner_of(signature.keyid)
     if owner is None:
-        return UNKNOWN_KEY
+        return "the trust folder does not know its key, so that its signature was not checked"
     person, key = owner
     try:
         verifies = verify_with(key, signature.sig, envelope.covered)

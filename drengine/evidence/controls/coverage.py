@@ -1,7 +1,7 @@
 """Choose frameworks, and find the run that supports each of their controls best."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -9,9 +9,10 @@ from drengine.common.canonical_json import JsonObject
 from drengine.common.errors import InputError
 from drengine.common.text import one_line
 from drengine.evidence.controls import MISSING, Support, all_controls, supports_of
-from drengine.evidence.controls.predicates import ABOUT_RESULT
-from drengine.evidence.facts.corrective_actions import follow_up_of
+from drengine.evidence.controls.predicates import ABOUT_OCCASION, ABOUT_RESULT
+from drengine.evidence.facts.corrective_actions import FollowUp, follow_up_of
 from drengine.evidence.facts.types import EvidenceFacts
+from drengine.runbook.types.runbook import RunClass
 
 NEVER: Final = "never tested"
 NOT_REVIEWED: Final = "No auditor has reviewed these mappings of runs to controls."
@@ -93,9 +94,21 @@ def _simplify(name: str) -> str:
 
 
 class Coverage:
-    """Finds the best run for each control. It keeps no run, and their order doesn't matter."""
+    """Finds the best run for each control. It keeps no run, and their order doesn't matter.
 
-    def __init__(self, frameworks: Iterable[str] = FRAMEWORKS, *, count_lab: bool = False) -> None:
+    Parameters:
+        overdue: the ids of the corrective actions that are overdue at the time that is reported.
+            A run's own evidence knows only those that were overdue when it ended.
+    """
+
+    def __init__(
+        self,
+        frameworks: Iterable[str] = FRAMEWORKS,
+        *,
+        count_lab: bool = False,
+        overdue: Collection[str] = (),
+    ) -> None:
+        self._overdue = overdue
         chosen = set(frameworks)
         self._controls = [control for control in all_controls() if control.framework in chosen]
         self._count_lab = count_lab
@@ -104,7 +117,7 @@ class Coverage:
     def add(self, runs: Iterable[EvidenceFacts], actions: JsonObject | None = None) -> None:
         """Consider more runs, such as one event's. `actions` has the corrective actions."""
         for facts in runs:
-            follow_up = follow_up_of(actions, facts)
+            follow_up = self._mark_overdue(follow_up_of(actions, facts))
             supports = supports_of(facts, follow_up, count_lab=self._count_lab)
             for support in map(_require_a_result, supports):
                 # What an incident lacks for a control is said of its recovery, not its follow-up.
@@ -114,12 +127,21 @@ class Coverage:
                     is_tested=support.is_tested,
                     is_real=not facts.is_lab,
                     shows_a_part=support.level != MISSING,
+                    is_played=facts.run_class != RunClass.TABLETOP,
+                    conditions_met=len(support.met),
                     ended_ms=facts.last.at_ms,
                     run=facts.run,
                 )
                 key = (support.control.framework, support.control.id)
                 if key not in self._best or rank > self._best[key][0]:
                     self._best[key] = (rank, support)
+
+    def _mark_overdue(self, follow_up: FollowUp) -> FollowUp:
+        actions = (
+            replace(action, is_overdue=True) if action.id in self._overdue else action
+            for action in follow_up.actions
+        )
+        return replace(follow_up, actions=tuple(actions))
 
     def rows(self) -> list[Covered]:
         """Return each control of the frameworks. Without a run, it is "never tested"."""
@@ -143,12 +165,14 @@ class Coverage:
 
 
 def _require_a_result(support: Support) -> Support:
-    """Withdraw partial support for a control that asks for results, if the run has none of them.
+    """Withdraw partial support if the run has none of the results that a control asks for.
 
-    Even a cancelled test has a journal, a plan and a target region.
+    Even a cancelled test has a journal, a plan and a target region. Likewise, an incident is no
+    part of a test, and a test is no part of an incident.
     """
     results = ABOUT_RESULT.intersection(support.control.needs)
-    if results and results.isdisjoint(support.met):
+    lacks_occasion = not ABOUT_OCCASION.intersection(support.control.needs) <= support.met
+    if lacks_occasion or (results and results.isdisjoint(support.met)):
         return replace(support, level=MISSING)
     return support
 
@@ -160,6 +184,8 @@ class _Rank:
     is_tested: bool
     is_real: bool
     shows_a_part: bool
+    is_played: bool
+    conditions_met: int
     ended_ms: int
     run: str
 

@@ -69,13 +69,23 @@ def _except_in_tabletop(
     return guarded_predicate
 
 
+def recovers_nothing(facts: EvidenceFacts) -> bool:
+    """Whether the runbook has nothing to recover. That is so for a planned failover, too."""
+    return any(criterion.detail == NOTHING_RECOVERED for criterion in facts.criteria)
+
+
+def is_planned_failover(facts: EvidenceFacts) -> bool:
+    """Whether the run tests a failover without a loss."""
+    return any(step.action == CHECKS_FAILOVER for step in facts.steps)
+
+
 def _only_for_recovery(
     predicate: Callable[[EvidenceFacts], Condition],
 ) -> Callable[[EvidenceFacts], Condition]:
     """Wrap a predicate so that it never holds for a runbook that has nothing to recover."""
 
     def guarded_predicate(facts: EvidenceFacts) -> Condition:
-        if any(criterion.detail == NOTHING_RECOVERED for criterion in facts.criteria):
+        if recovers_nothing(facts):
             return _no(NOTHING_RECOVERED)
         return predicate(facts)
 
@@ -90,8 +100,7 @@ def _by_purpose(
     """Return a predicate that judges planned failovers differently from all other runs."""
 
     def predicate(facts: EvidenceFacts) -> Condition:
-        is_planned_failover = any(step.action == CHECKS_FAILOVER for step in facts.steps)
-        return planned_failover(facts) if is_planned_failover else recovery(facts)
+        return planned_failover(facts) if is_planned_failover(facts) else recovery(facts)
 
     return predicate
 
@@ -429,6 +438,9 @@ SHOWN_BY_NEW_BACKUP: Final = SHOWN_BY_PRACTICE | {
 
 ABOUT_WHOLE_RECOVERY: Final = frozenset({"recovery-tested", "recovered", "rto-met"})
 """The conditions that a rehearsal meets only for the keys."""
+
+ABOUT_OCCASION: Final = frozenset({"recovery-tested", "switchover-tested", "real-incident"})
+"""The conditions that say what must have taken place: a test, or an incident."""
 
 ABOUT_RESULT: Final = ABOUT_WHOLE_RECOVERY | {
     *("switchover-tested", "switched-over", "criteria-shown", "four-hours", "backup-restored"),

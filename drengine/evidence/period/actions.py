@@ -56,5 +56,11 @@ def list_action_rows(
     return rows
 
 
+def list_overdue(actions: Iterable[Mapping[str, Any]], end_ms: int, now_ms: int) -> list[str]:
+    """Return the ids of the actions that were overdue at `end_ms`, or now if that is earlier."""
+    rows = list_action_rows(actions, Period("", 0, end_ms), now_ms)
+    return [row.id for row in rows if row.was_overdue]
+
+
 def _at_ms(change: Mapping[str, Any]) -> int:
     return instant_ms(text(change.get("at"))) or 0

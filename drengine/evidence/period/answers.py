@@ -17,6 +17,7 @@ from drengine.evidence.period.events import (
     EventCategory,
     EventEnd,
     EventRow,
+    EventScope,
     Measured,
 )
 from drengine.evidence.period.report import ActionRow, PeriodReport
@@ -68,7 +69,8 @@ def find_ending(event: EventRow) -> Ending:
         return Ending.CANCELLED
     if event.end is EventEnd.CANCELLED:  # a run that can't go on is cancelled, too
         return Ending.FAILED
-    has_missed = Reached.MISSED in (event.recovery_time.reached, event.backup_age.reached)
+    times = filter(None, (event.recovery_time, event.stated_time, event.backup_age))
+    has_missed = any(time.reached is Reached.MISSED for time in times)
     if has_missed and event.health is not Health.DOWN:
         return Ending.MISSED
     if event.has_failed:
@@ -77,8 +79,9 @@ def find_ending(event: EventRow) -> Ending:
 
 
 def has_tried_nothing(event: EventRow) -> bool:
-    """Return whether an event was only talked through, or cancelled before it sent a request."""
-    return event.run_class is RunClass.TABLETOP or event.result == CANCELLED_EARLY
+    """Return whether an event was only talked through, cancelled at once, or isn't a recovery."""
+    is_other_work = event.category is EventCategory.TEST and event.scope is EventScope.NO_RECOVERY
+    return is_other_work or event.run_class is RunClass.TABLETOP or event.result == CANCELLED_EARLY
 
 
 def list_answers(report: PeriodReport) -> list[Answer]:
@@ -111,7 +114,9 @@ def describe_value(measured: Measured) -> str:
         return f"at least {format_duration(measured.actual_ms)}"
     if measured.is_upper_bound:
         return f"at most {duration_at_most(measured.actual_ms)}"
-    return format_duration(measured.actual_ms)
+    value = format_duration(measured.actual_ms)
+    looks_met = measured.reached is Reached.MISSED and value == format_duration(measured.target_ms)
+    return f"over {value}" if looks_met else value
 
 
 def describe_objective(measured: Measured) -> str:
@@ -151,12 +156,19 @@ def _answer_events(report: PeriodReport) -> list[Answer]:
             return Answer(label, f"No {noun} in Azure is recorded {when}.", health)
         text = f"{format_count(len(events), noun)} in Azure: {_count(events)}."
         health = min(event.health for event in events)
+        if any(find_ending(event) is Ending.MISSED for event in events):
+            health = min(health, Health.AT_RISK)
+        if practices := sum(event.scope is EventScope.PRACTICE for event in events):
+            count = format_count(practices, "practice")
+            text += f" That includes {count}, with a test HSM instead of production."
+        if practices == len(events):
+            health = min(health, Health.AT_RISK)
         return Answer(label, text, health, _list_events(events, lines))
 
     answers = [answer("Tests", "test", tests), answer("Incidents", "incident", incidents)]
     if untried:
         count = format_count(len(untried), "exercise")
-        text = f"{count} restored nothing: only talked through, or {CANCELLED_EARLY}."
+        text = f"{count} tried no recovery: a tabletop, other work, or {CANCELLED_EARLY}."
         answers.append(Answer("Not tests", text, None, _list_events(untried, lines)))
     if changes:
         answers.append(answer("Changes", "planned change", changes))
@@ -226,10 +238,13 @@ def _describe_event(event: EventRow, estate: str) -> str:
     what = shorten(event.runbook, _LONGEST_NAME)
     if event.subject not in ("", estate):
         what += f" of {shorten(event.subject, _LONGEST_NAME)}"
-    if event.is_lab:
+    if event.run_class is RunClass.TABLETOP:
+        what = f"tabletop, {what}"
+    elif event.is_lab:
         what = f"{event.category}, {what}"
     result = shorten(event.headline, _LONGEST_TEXT)
-    if event.end is not EventEnd.FINISHED and event.end not in result:
+    is_said = event.end in result.replace("not finished", EventEnd.UNFINISHED)
+    if event.end is not EventEnd.FINISHED and not is_said:
         result += f" ({event.end})"
     sentences = [f"{day(event.began_ms)} {what}: {result}."]
     if event.recovery_time.actual_ms is not None:
@@ -238,14 +253,14 @@ def _describe_event(event: EventRow, estate: str) -> str:
         sentences.append(f"No recovery time ({describe_objective(event.recovery_time)}).")
     if event.backup_age.actual_ms is not None:
         sentences.append(f"Backup age {describe_measured(event.backup_age)}.")
-    if event.stated_start:
-        sentences.append("Its start was stated later.")
+    if event.stated_time:
+        sentences.append(f"By a start stated later: {describe_measured(event.stated_time)}.")
     return " ".join(sentences)
 
 
 def _answer_last_restore(report: PeriodReport) -> Answer:
     label, restore = "Last restore", report.last_restore
-    never = "No restore of a stored backup in Azure is recorded."
+    never = "No restore of a stored HSM backup in Azure is recorded."
     if restore is None:
         return Answer(label, never, Health.DOWN)
     how = "a recovery" if restore.is_recovery else "a rehearsal"
@@ -256,7 +271,7 @@ def _answer_last_restore(report: PeriodReport) -> Answer:
     if restore.is_lab:
         return Answer(label, f"{never} In a lab, one was last restored {when}.", Health.DOWN)
     health = Health.GOOD if is_in_period else Health.AT_RISK
-    return Answer(label, f"A stored backup was last restored {when}.", health)
+    return Answer(label, f"A stored HSM backup was last restored {when}.", health)
 
 
 def _answer_backups(checks: CheckSummary) -> Answer:
@@ -308,8 +323,12 @@ def _answer_findings(checks: CheckSummary) -> Answer:
         health = Health.DOWN
     if accepted:
         text += f". {accepted} accepted without a fix"
-    if ended := len(checks.findings) - len(findings) - accepted:
-        text += f". {ended} ended in this period"
+    ended = [row for row in checks.findings if row.ended_ms is not None and not row.accepted_by]
+    if ended:
+        text += f". {len(ended)} ended in this period"
+    if ended_blockers := sum(finding.is_blocker for finding in ended):
+        text += f", of which {ended_blockers} would have blocked a recovery"
+        health = Health.AT_RISK if health is Health.GOOD else health
     return _label_lab(checks, Answer("Findings", f"{text}.", health, details))
 
 

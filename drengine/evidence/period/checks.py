@@ -44,6 +44,7 @@ class FindingRow:
             accepted. None if it is still open.
         is_blocker: it would block a recovery, according to any check that had it.
         last_seen_ms: the last check that had it. Later ones may have been unable to tell.
+        key: is the same if the finding returns.
     """
 
     rule: str
@@ -54,6 +55,7 @@ class FindingRow:
     last_seen_ms: int = 0
     accepted_by: str = ""
     accepted_note: str = ""
+    key: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +190,7 @@ def _update_row(row: FindingRow | None, finding: ShownFinding, at_ms: int) -> Fi
         last_seen_ms=at_ms,
         accepted_by=finding.accepted_by,
         accepted_note=finding.accepted_note,
+        key=finding.key,
     )
 
 

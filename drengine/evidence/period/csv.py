@@ -11,7 +11,7 @@ from drengine.evidence.spreadsheet import escape_name, write_csv
 
 _MEASURES: Final = ("seconds", "bound", "objective_seconds", "objective_is_default", "objective")
 _COLUMNS: Final = (
-    *("event", "listed_as", "where", "category", "class", "runbook", "subject"),
+    *("event", "listed_as", "where", "category", "scope", "class", "runbook", "subject"),
     *("began", "last_record", "end", "result", "has_failed", "is_for_keys"),
     *(f"recovery_time_{name}" for name in _MEASURES),
     *(f"backup_age_{name}" for name in _MEASURES),
@@ -36,6 +36,7 @@ def _list_cells(event: EventRow, group: str) -> list[str]:
         group,
         "lab" if event.is_lab else "Azure",
         event.category,
+        event.scope,
         event.run_class,
         _escape(event.runbook),
         _escape(event.subject),

@@ -13,9 +13,10 @@ from drengine.engine.state.run import StepStatus
 from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.estate.recovery.purpose import needs_protection
 from drengine.estate.recovery.rows import Health
+from drengine.evidence.controls.predicates import is_planned_failover, is_practice, recovers_nothing
 from drengine.evidence.event.identity import Event, EventRole
 from drengine.evidence.event.result import Judgement, judge_incident, judge_run
-from drengine.evidence.event.stated_start import judge_stated_start
+from drengine.evidence.event.stated_start import StatedStart, judge_stated_start
 from drengine.evidence.facts.times import incident_times
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
 from drengine.evidence.period.period import Period
@@ -35,6 +36,14 @@ class EventCategory(StrEnum):
     INCIDENT = "incident"
     TEST = "test"
     PLANNED_CHANGE = "planned change"
+
+
+class EventScope(StrEnum):
+    """What an event's runbook is for. Only a recovery or a failover can test production."""
+
+    RECOVERY = "recovery or failover"
+    PRACTICE = "practice"
+    NO_RECOVERY = "no recovery"
 
 
 class EventEnd(StrEnum):
@@ -92,6 +101,8 @@ class EventRow:
         verdict: the main run's sealed verdict, for programs.
         run_class: the main run's. A test with the class `tabletop` has recovered nothing.
         origin: the shipped runbook that `runbook` is, extends or copies.
+        stated_time: the recovery time by a stated start; None if none follows from one.
+        protection: whether the estate is ready for another loss; empty unless it is a recovery.
     """
 
     id: RunId
@@ -116,11 +127,15 @@ class EventRow:
     verdict: Verdict = Verdict.NOT_FINISHED
     run_class: RunClass = RunClass.DRILL
     origin: str = ""
+    scope: EventScope = EventScope.RECOVERY
+    stated_time: Measured | None = None
+    protection: str = ""
 
     @property
     def headline(self) -> str:
-        """The result with its reservation, such as `recovered, with losses`."""
-        return ", ".join(filter(None, (self.result, self.reservation)))
+        """The result in one line, such as `recovered, with losses; protected`."""
+        result = ", ".join(filter(None, (self.result, self.reservation)))
+        return "; ".join(filter(None, (result, self.protection)))
 
     def to_json(self) -> dict[str, Any]:
         """Return every field."""
@@ -161,6 +176,7 @@ def describe_event(
     runs = order_runs(event, runs)
     main = runs[0]
     judgement = judgement or _judge_event(event, runs)
+    stated = judge_stated_start(runs, additions)
     row = EventRow(
         id=event.id,
         run=RunId(main.run),
@@ -179,11 +195,14 @@ def describe_event(
         backup_age=Measured.of_objective(judgement.rpo or main.rpo),
         deviations=sum(len(happenings_of(facts)) for facts in runs),
         cancelled_runs=sum(map(_was_called_off, runs)),
-        stated_start=str(judge_stated_start(runs, additions) or ""),
+        stated_start=str(stated or ""),
         reservation=judgement.reservation,
         verdict=main.verdict,
         run_class=RunClass(main.run_class),
         origin=main.runs[0].origin or main.runs[0].runbook,
+        scope=_find_scope(main),
+        stated_time=_measure_stated(stated),
+        protection=judgement.standing.wording,
     )
     if event.main_run.role is EventRole.CATCH_UP:  # no consumer is back before the takeover
         row = replace(
@@ -197,7 +216,7 @@ def describe_event(
     # A real loss stays "not recovered", however early its recovery was cancelled.
     is_unplayed = all(_was_called_off(facts) and not facts.sends for facts in runs)
     if is_unplayed and row.category is not EventCategory.INCIDENT:
-        return replace(row, result=CANCELLED_EARLY)
+        return replace(row, result=CANCELLED_EARLY, protection="")
     return row
 
 
@@ -215,6 +234,14 @@ def _find_category(main: EvidenceFacts) -> EventCategory:
     if main.is_planned_change:
         return EventCategory.PLANNED_CHANGE
     return EventCategory.INCIDENT if main.run_class == RunClass.INCIDENT else EventCategory.TEST
+
+
+def _find_scope(main: EvidenceFacts) -> EventScope:
+    if is_practice(main):
+        return EventScope.PRACTICE
+    if recovers_nothing(main) and not is_planned_failover(main):
+        return EventScope.NO_RECOVERY
+    return EventScope.RECOVERY
 
 
 def _find_end(main: EvidenceFacts, judgement: Judgement) -> EventEnd:
@@ -235,6 +262,12 @@ def _was_called_off(facts: EvidenceFacts) -> bool:
 def _name_subject(main: EvidenceFacts) -> str:
     names = (text(main.inputs.get(name)) for name in _SUBJECT_INPUTS)
     return next(filter(None, names), "").rpartition("/")[2]  # of a resource id, only the name
+
+
+def _measure_stated(stated: StatedStart | None) -> Measured | None:
+    if stated is None or stated.rto is None or stated.rto.actual_ms is None:
+        return None
+    return replace(Measured.of_objective(stated.rto), is_lower_bound=not stated.is_exact)
 
 
 def _measure_recovery(runs: Sequence[EvidenceFacts], judgement: Judgement) -> Measured:

@@ -1,13 +1,13 @@
 """Render the record of a period as one HTML page, without scripts or other files."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from drengine.common.ids import RunId
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.controls.coverage import NOT_REVIEWED
 from drengine.evidence.period import answers
 from drengine.evidence.period.chart import lay_out_days, lay_out_times
-from drengine.evidence.period.checks import BackupDay
+from drengine.evidence.period.checks import BackupDay, FindingRow
 from drengine.evidence.period.report import PeriodReport
 from drengine.evidence.report.render import render_page
 from drengine.evidence.text import day
@@ -39,6 +39,7 @@ def render_period(
         azure_chart=lay_out_times(in_azure),
         lab_chart=lay_out_times(in_lab),
         calendar=lay_out_days(report.period, report.checks.days),
+        findings=_group_returns(report.checks.findings),
         links=links,
         is_package=is_package,
         not_reviewed=NOT_REVIEWED,
@@ -48,3 +49,12 @@ def render_period(
         BackupDay=BackupDay,
         Health=Health,
     )
+
+
+def _group_returns(findings: Sequence[FindingRow]) -> list[list[FindingRow]]:
+    """Return each finding with its returns, the oldest first. An acceptance keeps its own row."""
+    groups: dict[str | int, list[FindingRow]] = {}
+    for number, finding in enumerate(findings):
+        stands_alone = finding.accepted_by or not finding.key
+        groups.setdefault(number if stands_alone else finding.key, []).append(finding)
+    return list(groups.values())

@@ -51,6 +51,7 @@ def _describe_trend(
         "verdict": str(row.verdict),
         "result": row.result,
         "reservation": row.reservation,
+        "headline": row.headline,
         "health": row.health.name.lower(),
         "rto_ms": time.actual_ms,
         "is_lower_bound": time.is_lower_bound,

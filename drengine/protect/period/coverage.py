@@ -6,6 +6,7 @@ from typing import Any
 
 from drengine.evidence.controls.coverage import Coverage, Covered
 from drengine.evidence.corrective_actions_store import read_actions_document
+from drengine.evidence.period.actions import list_overdue
 from drengine.evidence.report.compare import scenarios_of
 from drengine.kit.kit import Kit
 from drengine.protect.period.read_events import EventReader
@@ -45,14 +46,17 @@ def read_coverage(
     actions, unread_actions = read_team_actions(home, kit)
     reader.unread.extend(unread_actions)
     document = read_actions_document(home.folder) | {"actions": actions}
-    coverage = Coverage(frameworks, count_lab=count_lab)
+    now_ms = home.clock().now_ms()
+    overdue_actions = list_overdue(actions, now_ms + 1, now_ms)
+    coverage = Coverage(frameworks, count_lab=count_lab, overdue=overdue_actions)
     scenarios = []
     for event in reader.read(reader.list_events()):
         coverage.add(event.runs, document)
-        scenarios += scenarios_of(event.runs)
+        for scenario in scenarios_of(event.runs):
+            is_main = scenario["run"] == event.row.run  # it has the event's result, as in `trends`
+            scenarios.append(scenario | {"result": event.row.headline} if is_main else scenario)
     scenarios.sort(key=lambda row: (row["ended_ms"], row["run"]))
     newest = {(row["runbook"], row["class"], row["lab"]): row for row in scenarios}
     controls = coverage.rows()
-    now_ms = home.clock().now_ms()
     overdue = [row for row in controls if row.is_overdue(now_ms, every_ms, lab_counts=count_lab)]
     return ControlCoverage(controls, overdue, [newest[key] for key in sorted(newest)])

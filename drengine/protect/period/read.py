@@ -11,10 +11,12 @@ from drengine.estate.recovery.restore_history import RunRestore
 from drengine.evidence.controls.coverage import Coverage
 from drengine.evidence.corrective_actions_store import read_actions_document
 from drengine.evidence.event.identity import Event, EventRole
-from drengine.evidence.period.actions import list_action_rows
+from drengine.evidence.period.actions import list_action_rows, list_overdue
+from drengine.evidence.period.checks import CheckSummary
 from drengine.evidence.period.events import EventRow
 from drengine.evidence.period.period import Period
 from drengine.evidence.period.report import LastRestore, PeriodReport, Sources, UnreadRecord
+from drengine.kit.kit import Kit
 from drengine.kit.production import production_hsm_name
 from drengine.kit.restores import read_restores
 from drengine.kit.run_link import kit_link
@@ -44,7 +46,7 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
     document = {}
     with suppress(DrError):  # `unread_actions` names the file
         document = read_actions_document(home.folder) | {"actions": actions}
-    coverage = Coverage(frameworks)
+    coverage = Coverage(frameworks, overdue=list_overdue(actions, period.end_ms, now_ms))
     rows, continued = [], []
     for row, runs, _ in reader.read(_drop_ended_before(task_list.index, events, period)):
         if row.began_ms in period:
@@ -65,7 +67,7 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
     return PeriodReport(
         period=period,
         written_ms=now_ms,
-        estate=production_hsm_name(kit) if kit else "",
+        estate=_name_estate(kit, checks.summary, has_ended=period.end_ms <= now_ms),
         events=rows,
         continued=continued,
         drills=[row for row in drills if row.began_ms in period],
@@ -83,6 +85,13 @@ def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) 
         ),
         outside_kit=outside_kit,
     )
+
+
+def _name_estate(kit: Kit | None, checks: CheckSummary, *, has_ended: bool) -> str:
+    """Return the period's last production HSM. A later recovery may have replaced it."""
+    if kit and not (has_ended and checks.hsms):
+        return production_hsm_name(kit)
+    return checks.hsms[-1] if checks.hsms else ""
 
 
 def _split_by_kit(

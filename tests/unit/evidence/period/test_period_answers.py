@@ -10,7 +10,13 @@ from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.period.answers import Ending, describe_measured, find_ending, list_answers
 from drengine.evidence.period.checks import BackupDay, FindingRow, Gap
-from drengine.evidence.period.events import CANCELLED_EARLY, EventCategory, EventEnd, Measured
+from drengine.evidence.period.events import (
+    CANCELLED_EARLY,
+    EventCategory,
+    EventEnd,
+    EventScope,
+    Measured,
+)
 from drengine.evidence.period.report import LastRestore, Sources, UnreadRecord
 from drengine.runbook.types.runbook import RunClass
 
@@ -29,6 +35,7 @@ def figures(text):
         ({}, Ending.SUCCEEDED),
         ({"health": Health.AT_RISK}, Ending.WITH_RESERVATIONS),
         (LATE, Ending.MISSED),
+        ({"stated_time": LATE["recovery_time"]}, Ending.MISSED),
         (LATE | FAILED, Ending.FAILED),
         (FAILED | {"end": EventEnd.CANCELLED}, Ending.FAILED),
         (FAILED | {"end": EventEnd.CANCELLED, "result": CANCELLED_EARLY}, Ending.CANCELLED),
@@ -44,6 +51,7 @@ def test_an_event_is_counted_by_its_own_result(changes, ending):
     [
         {"is_lab": True},
         {"run_class": RunClass.TABLETOP},
+        {"scope": EventScope.NO_RECOVERY},
         {"result": CANCELLED_EARLY, "end": EventEnd.CANCELLED},
         {"category": EventCategory.INCIDENT},
         {"category": EventCategory.PLANNED_CHANGE},
@@ -131,3 +139,30 @@ def test_an_overdue_action_comes_first_even_if_it_was_closed_after_the_period():
 def test_what_couldnt_be_read_is_among_the_answers(sources):
     assert answer("Incomplete", sources=sources).health is Health.DOWN
     assert "Incomplete" not in [each.label for each in list_answers(report())]
+
+
+def test_a_missed_time_isnt_rounded_to_its_objective():
+    measured = Measured(DAY + 59 * MINUTE, DAY, Reached.MISSED)
+    assert describe_measured(measured) == "over 1d (objective 1d: missed)"
+
+
+def test_a_practice_alone_isnt_a_good_period():
+    practice = event(scope=EventScope.PRACTICE)
+    alone, with_rehearsal = (
+        answer("Tests", events=[practice, *more]) for more in ([], [event(20)])
+    )
+    assert (alone.health, with_rehearsal.health) == (Health.AT_RISK, Health.GOOD)
+    assert "1 practice" in with_rehearsal.text
+
+
+def test_a_miss_by_a_stated_start_is_on_the_first_page():
+    tests = answer("Tests", events=[event(stated_time=LATE["recovery_time"])])
+    assert tests.health is Health.AT_RISK
+    assert "5h (objective 4h: missed)" in tests.details[0]
+
+
+@pytest.mark.parametrize(("is_blocker", "health"), [(True, Health.AT_RISK), (False, Health.GOOD)])
+def test_a_finding_that_blocked_a_recovery_counts_after_it_has_ended(is_blocker, health):
+    ended = FindingRow("R01", "No quorum.", START, START + 80 * DAY, is_blocker)
+    findings = answer("Findings", checks=checks(findings=[ended]))
+    assert (findings.health, "blocked" in findings.text) == (health, is_blocker)

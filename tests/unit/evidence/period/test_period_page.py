@@ -14,7 +14,7 @@ from support.periods import FAILED, HOUR, LATE, NO_TIME, action, checks, event, 
 from drengine.estate.recovery.outcome import Reached
 from drengine.evidence.controls.coverage import NOT_REVIEWED, Covered
 from drengine.evidence.period.chart import Shape, lay_out_days, lay_out_times
-from drengine.evidence.period.checks import BackupDay
+from drengine.evidence.period.checks import BackupDay, FindingRow
 from drengine.evidence.period.csv import events_csv
 from drengine.evidence.period.events import Measured
 from drengine.evidence.period.page import render_period
@@ -119,3 +119,24 @@ def test_the_csv_file_has_each_events_figures_and_says_which_rows_count():
 )
 def test_text_in_the_csv_file_stays_text(subject, cell):
     assert read_csv(report(events=[event(subject=subject)]))[0]["subject"] == cell
+
+
+def test_a_control_shows_whether_and_when_it_was_tested():
+    tested = Covered("SOC 2", "A1.3", "Tests", "r-1", "partly", periods.START, False, ("x",))
+    pages = (
+        section(render_period(report(events=[event()], controls=[control])), "controls")
+        for control in (tested, replace(tested, ms=None))
+    )
+    assert [("2027-01-01" in page, "not tested" in page) for page in pages] == [
+        (True, False),
+        (False, True),
+    ]
+
+
+def test_a_finding_that_returns_has_one_row_with_all_its_days():
+    first = FindingRow("R01", "Too old.", periods.START, periods.START + periods.DAY, True, key="a")
+    again = replace(first, since_ms=periods.START + 7 * periods.DAY, ended_ms=None)
+    other = replace(again, key="b")
+    page = render_period(report(checks=checks(findings=[first, again, other])))
+    rows = section(page, "findings").split("<tr>")[2:]
+    assert [re.findall(r"2027-01-(\d\d)", row) for row in rows] == [["08", "01", "02"], ["08"]]

@@ -16,7 +16,7 @@ from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import ProtectionFacts, Verdict
 from drengine.evidence.controls import MISSING, all_controls, supports_of
-from drengine.evidence.controls.coverage import NOT_REVIEWED, coverage_of
+from drengine.evidence.controls.coverage import NOT_REVIEWED, Coverage, coverage_of
 from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.corrective_actions_store import STATED_START
 from drengine.evidence.event.identity import Event, EventRole, EventRun
@@ -207,6 +207,28 @@ def test_a_test_that_was_cut_off_supports_no_part_of_a_control_about_results(tol
     rows = coverage_of([cut])
     assert {row(rows, control).level for control in ("A1.2", "A1.3", "CC7.5")} == {MISSING}
     assert row(rows, "AU-3").level != MISSING  # it does have a journal
+
+
+def test_an_incident_is_no_part_of_a_test_and_a_test_no_part_of_an_incident(told):
+    incident, test = (
+        coverage_of([told(it, lab=False)]) for it in (RunClass.INCIDENT, RunClass.DRILL)
+    )
+    assert [row(rows, "A1.3").level == MISSING for rows in (incident, test)] == [True, False]
+    assert [row(rows, "Art. 11(8)").level == MISSING for rows in (incident, test)] == [False, True]
+
+
+@pytest.mark.parametrize("overdue", [[], ["CA-1"]])
+def test_lessons_arent_shown_as_used_once_their_action_is_overdue(told, overdue):
+    facts, coverage = told(lab=False), Coverage(overdue=overdue)
+    action = {"id": "CA-1", "run": facts.run, "status": "open", "due": "2026-12-31"}
+    coverage.add([facts], {"actions": [action]})
+    assert (row(coverage.rows(), "Art. 13").ms is None) == bool(overdue)
+
+
+def test_a_later_tabletop_does_not_stand_for_a_recovery(told):
+    real = told(RunClass.INCIDENT, lab=False)
+    tabletop = replace(told(lab=False, later_ms=DAY), run="r-talked", run_class="tabletop")
+    assert row(coverage_of([real, tabletop]), "CC8.1").run == real.run
 
 
 def test_the_order_of_runs_does_not_change_the_coverage(told):

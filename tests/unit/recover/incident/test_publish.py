@@ -178,8 +178,7 @@ def test_another_operator_takes_a_bundle_seals_an_ended_run_and_leaves_an_open_o
     assert team.gather(*expected) == expected
     assert team.gather(*expected, name="otto") == expected
     assert SEALED in team.store.documents(ended)
-    with team.site.home("olga").open(only_reads=True) as store:
-        assert not store.runs()
+    assert not team.site.home("olga").has_runs()
 
 
 def test_reviews_that_were_added_on_two_machines_reach_both(team):
@@ -281,7 +280,7 @@ def test_the_package_of_an_exercise_is_the_same_on_a_machine_without_the_run(
     incident_home, monkeypatch
 ):
     module = "drengine.cli.evidence.write_package"
-    monkeypatch.setattr(f"{module}.open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{module}._open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{module}.why_no_pdf", lambda: "it is slow")
     site, run = incident_home.site, RecoveryJournals(incident_home.store, "drill").recover().run
     KitCopy(incident_home.kit, incident_home.store, run, kits.signer("olga")).update()
