@@ -32,6 +32,7 @@ _ROOM_FOR_LIST: Final = 520
 """The same for the open findings, and for the open corrective actions."""
 
 _LONGEST_NAME: Final = 32
+_LONGEST_TITLE: Final = 80
 _LONGEST_TEXT: Final = 120
 
 
@@ -129,6 +130,8 @@ def describe_objective(measured: Measured) -> str:
 
 def describe_reached(measured: Measured) -> str:
     """Return whether an objective was reached. A rehearsal meets it only for the keys."""
+    if measured.reached is Reached.NOT_SHOWN:  # "not shown" would read as hidden
+        return "not demonstrated"
     is_partial = measured.is_for_keys and measured.reached is Reached.MET
     return "met for the keys" if is_partial else str(measured.reached)
 
@@ -235,9 +238,9 @@ def _add_rest(lines: Sequence[str], total: int) -> list[str]:
 
 
 def _describe_event(event: EventRow, estate: str) -> str:
-    what = shorten(event.runbook, _LONGEST_NAME)
+    what = f'"{shorten(event.title or event.runbook, _LONGEST_TITLE)}"'
     if event.subject not in ("", estate):
-        what += f" of {shorten(event.subject, _LONGEST_NAME)}"
+        what += f" ({shorten(event.subject, _LONGEST_NAME)})"
     if event.run_class is RunClass.TABLETOP:
         what = f"tabletop, {what}"
     elif event.is_lab:
@@ -247,6 +250,12 @@ def _describe_event(event: EventRow, estate: str) -> str:
     if event.end is not EventEnd.FINISHED and not is_said:
         result += f" ({event.end})"
     sentences = [f"{day(event.began_ms)} {what}: {result}."]
+    if event.cause:
+        sentences.append(f"Cause: {shorten(event.cause.rstrip('.'), _LONGEST_TEXT)}.")
+    if event.cancelled_runs and event.end is not EventEnd.CANCELLED:
+        sentences.append(
+            f"{format_count(event.cancelled_runs, 'attempt was', 'attempts were')} cancelled."
+        )
     if event.recovery_time.actual_ms is not None:
         sentences.append(f"Recovery time {describe_measured(event.recovery_time)}.")
     elif event.recovery_time.target_ms is not None:
@@ -307,12 +316,12 @@ def _answer_findings(checks: CheckSummary) -> Answer:
     ]
     details = _add_rest(_fit(lines, _ROOM_FOR_LIST), len(findings))
     if checks.last_check_ms is None:
-        text = "Unknown: no check is recorded in this period."
+        text = "Unknown: no daily check is recorded in this period."
         if findings:
             text += f" {len(findings)} open at the last earlier check"
             text += ", in a lab." if checks.is_lab else "."
         return Answer("Findings", text, Health.UNKNOWN, details)
-    text = f"{len(findings) or 'None'} open at the last check, on {day(checks.last_check_ms)}"
+    text = f"{len(findings) or 'None'} open at the last daily check, on {day(checks.last_check_ms)}"
     accepted = sum(bool(finding.accepted_by) for finding in checks.findings)
     health = Health.AT_RISK if findings or accepted else Health.GOOD
     if unchecked := _count_last_days_without_record(checks):
@@ -361,7 +370,7 @@ def _answer_actions(report: PeriodReport) -> Answer:
     if later:
         text += f" {later} opened after the period."
     if report.open_tasks:
-        text += f" Open now: {format_count(report.open_tasks, 'manual task')} from its events."
+        text += f" Still to do now, from its events: {format_count(report.open_tasks, 'task')}."
         health = Health.AT_RISK if health is None else health
     lines = [_describe_action(action) for action in actions]
     return Answer("Actions", text, health, _add_rest(_fit(lines, _ROOM_FOR_LIST), len(actions)))
@@ -379,8 +388,10 @@ def _describe_action(action: ActionRow) -> str:
 def _describe_missing_sources(report: PeriodReport) -> str:
     sentences = []
     if unread := len(report.sources.unread):
-        records = format_count(unread, "record")
-        sentences.append(f"{records} couldn't be read or verified, so facts may be missing.")
+        sources = format_count(unread, "source")
+        sentences.append(f"{sources} couldn't be read or verified, so facts may be missing.")
     if report.sources.kit_problem:
-        sentences.append("The recovery kit couldn't be read, so newer records may be missing.")
+        sentences.append(
+            "The team's shared storage couldn't be read, so newer facts may be missing."
+        )
     return " ".join(sentences)

@@ -17,6 +17,7 @@ from drengine.evidence.controls.predicates import is_planned_failover, is_practi
 from drengine.evidence.event.identity import Event, EventRole
 from drengine.evidence.event.result import Judgement, judge_incident, judge_run
 from drengine.evidence.event.stated_start import StatedStart, judge_stated_start
+from drengine.evidence.facts.accepted_risks import list_causes
 from drengine.evidence.facts.times import incident_times
 from drengine.evidence.facts.types import EvidenceFacts, ObjectiveFacts
 from drengine.evidence.period.period import Period
@@ -103,6 +104,8 @@ class EventRow:
         origin: the shipped runbook that `runbook` is, extends or copies.
         stated_time: the recovery time by a stated start; None if none follows from one.
         protection: whether the estate is ready for another loss; empty unless it is a recovery.
+        title: the runbook's, which says what it does.
+        cause: what kept consumers from their key in an incident; empty if none was found.
     """
 
     id: RunId
@@ -130,6 +133,8 @@ class EventRow:
     scope: EventScope = EventScope.RECOVERY
     stated_time: Measured | None = None
     protection: str = ""
+    title: str = ""
+    cause: str = ""
 
     @property
     def headline(self) -> str:
@@ -201,6 +206,8 @@ def describe_event(
         run_class=RunClass(main.run_class),
         origin=main.runs[0].origin or main.runs[0].runbook,
         scope=_find_scope(main),
+        title=main.title,
+        cause="; ".join(list_causes(*runs)),
         stated_time=_measure_stated(stated),
         protection=judgement.standing.wording,
     )
