@@ -1,9 +1,9 @@
-"""Verify a sealed evidence bundle with Python's standard library and openssl, nothing else.
+"""Verify a package or a sealed bundle with Python's standard library and openssl, nothing else.
 
-    python3 verify.py BUNDLE TRUST [EARLIER ...] [--unsigned-decisions]
+    python3 verify.py PACKAGE TRUST [EARLIER ...] [--unsigned-decisions]
     python3 verify.py key trust TRUST NAME --public FILE [--sealer]
 
-BUNDLE is the package of an event or a period (FILE.zip, or the folder that it was unpacked to), a
+PACKAGE is the package of an event or a period (FILE.zip, or the folder that it was unpacked to), a
 folder with manifest.json, or a folder with disclosure.json, which has only some records of a run.
 TRUST is your own folder of keys (trust.json). Keys in the bundle are never used.
 EARLIER are bundles that you got before; the chain of bundles is then checked, too.
@@ -2456,8 +2456,9 @@ def begin(arguments):
     return main(places[0], trust, places[2:])
 
 
-USAGE = """usage: verify.py BUNDLE TRUST [EARLIER ...] [--unsigned-decisions]
-       verify.py key trust TRUST NAME --public FILE [--sealer]"""
+USAGE = """usage: verify.py PACKAGE TRUST [EARLIER ...] [--unsigned-decisions]
+       verify.py key trust TRUST NAME --public FILE [--sealer]
+TRUST is the folder of public keys that you received separately from the package."""
 OPTIONS = {"--trust", "--unsigned-decisions"}
 
 if __name__ == "__main__":

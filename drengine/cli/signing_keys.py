@@ -217,7 +217,7 @@ def _print_trusted(folder: Path, entry: KeyToEnrol, trusted: TrustFolderKey) -> 
         until = f" until {entry.until}" if entry.until else ""
         output.say(f"✓ {folder}: {name} {purpose} {keyid}{until}")
     if not entry.sealer:
-        no_roles = "none: gates that ask for a role do not accept this person"
+        no_roles = "none: can sign off evidence, but can't approve a step that needs a role"
         output.say(f"  Roles   {', '.join(trusted.roles) or no_roles}")
         _print_passkey(folder, trusted)
     elif trusted.approver:

@@ -516,3 +516,9 @@ def test_a_new_job_key_helps_only_if_the_leaver_has_not_created_it(site, by, lea
     site.change(lambda old: with_person(old, "ben", "owner"))
     proposed = by("olga", "people", "--remove", leaver, "--new-job-key")
     assert ((leaver, "job-key") in held(proposed)) is has_it
+
+
+def test_an_export_names_the_folder_for_an_auditor_and_not_the_kits_words(site, by):
+    printed = by("olga", "people", "--export", "out", typed=("",)).out
+    assert printed.splitlines()[-1].endswith("drengine verify PACKAGE.zip --trust out/trust")
+    assert site.words not in printed

@@ -10,7 +10,7 @@ from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.bundle.compare_facts import is_this_build
 from drengine.evidence.bundle.package import SignedPackage
-from drengine.evidence.bundle.reviews import CheckedReview
+from drengine.evidence.bundle.reviews import UNKNOWN_KEY, CheckedReview
 from drengine.evidence.bundle.seal import MISSING
 from drengine.evidence.event.read_back import recovers
 from drengine.evidence.event.result import Judgement
@@ -42,6 +42,8 @@ def describe_sign_offs(sign_offs: Sequence[CheckedReview]) -> Iterator[str]:
     )
     if untrusted:
         yield f"⚠ NOT TRUSTED: sign-off by {join_names(untrusted)}"
+    if any(checked.why == UNKNOWN_KEY for checked in sign_offs):
+        yield "  If the signer gives you their key: drengine key trust TRUST NAME --public FILE"
 
 
 def describe_result(path: Path, check: PackageCheck) -> Iterator[str]:

@@ -7,7 +7,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from drengine.cli import output
-from drengine.cli.evidence.write_package import describe_next_steps, open_own_key
+from drengine.cli.evidence.write_package import (
+    NEW_KEY,
+    describe_next_steps,
+    has_own_key,
+    open_own_key,
+)
 from drengine.common.errors import InputFileError
 from drengine.common.files import replace_file
 from drengine.common.shell import command
@@ -48,10 +53,15 @@ def report_period(task_list: TaskList, request: PeriodRequest) -> int:
     files = _write_record(task_list.home, report, with_pdf=request.with_pdf)
     options = [word for framework in request.frameworks for word in ("--framework", framework)]
     options += ["--package", f"{name}.zip"]
+    closing = [f"✓ {file}" for file in files.values()]
+    if not has_own_key(task_list.home):
+        options += ["--key", NEW_KEY]
+        if not Path(NEW_KEY).exists():
+            closing.append(f"To sign a package, first create a key: drengine key init {NEW_KEY}")
     next_command = command(t"drengine report --period {name} {options}")
     if request.output_format == "json":
         return output.emit(_SCHEMA, {**report.to_json(), "files": files, "next": next_command})
-    _print_screen(report, [*(f"✓ {file}" for file in files.values()), f"Next: {next_command}"])
+    _print_screen(report, [*closing, f"Next: {next_command}"])
     return 0
 
 
@@ -80,6 +90,11 @@ def _read(task_list: TaskList, request: PeriodRequest) -> PeriodReport:
         task_list.reporter.warning(
             "⚠ Not counted, because they were planned with another kit or with none:"
             f" {format_names(report.outside_kit)}. To see them: drengine trends"
+        )
+    sources = report.sources
+    if not (task_list.kit or task_list.lacks_kit or sources.runs or sources.checks):
+        task_list.reporter.warning(
+            "⚠ Only this machine was read. If your team has a recovery kit, add --kit ADDRESS."
         )
     return report
 

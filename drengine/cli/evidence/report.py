@@ -1,6 +1,7 @@
 """Write the report of an event or a period: `drengine report`."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
@@ -13,11 +14,12 @@ from drengine.cli.options import about_options, option_ms, test_every_option
 from drengine.cli.runs.arguments import run_or_latest
 from drengine.cli.runs.kit_access import kit_access
 from drengine.cli.terminal import Terminal
+from drengine.common.errors import InputError, UsageError
 from drengine.common.files import replace_file, require_new
 from drengine.common.shell import command
 from drengine.evidence.record_fields import RECORD_FIELDS
 from drengine.host.home import Home
-from drengine.host.store import find_run
+from drengine.host.store import LATEST, find_run
 from drengine.kit.options import KitOptions
 lazy from drengine.cli.decisions.signer import signer_from_options
 lazy from drengine.cli.evidence.period import PeriodRequest, package_period, report_period
@@ -25,11 +27,11 @@ lazy from drengine.cli.evidence.write_package import package_report
 lazy from drengine.evidence.bundle.folder import TERRAFORM
 lazy from drengine.evidence.controls.coverage import choose_frameworks
 lazy from drengine.evidence.corrective_actions_store import TEST_EVERY
-lazy from drengine.evidence.period.period import parse_period
+lazy from drengine.evidence.period.period import name_last_quarter, parse_period
 lazy from drengine.evidence.report.pdf import pdf_of
 lazy from drengine.recover.incident.record import RECORD
 lazy from drengine.recover.incident.report import report_incident
-lazy from drengine.recover.incident.task_list import open_task_list
+lazy from drengine.recover.incident.task_list import TaskList, open_task_list
 lazy from drengine.runs.reports.report import write_report
 
 
@@ -136,7 +138,10 @@ def report_command(
         details = {**about, TEST_EVERY: interval_ms(test_every)}
         if details[TEST_EVERY] == 0:
             raise click.UsageError("--test-every needs a time above zero, such as 365d.")
-        with open_task_list(home, access, Terminal(home), run_name=run) as task_list:
+        with (
+            open_task_list(home, access, Terminal(home), run_name=run) as task_list,
+            _offer_period(task_list, run),
+        ):
             if package:
                 require_new(package, "the package", option="--package")  # it may have sign-offs
                 signer = signer_from_options(key, passphrase, None, None, None)
@@ -161,6 +166,21 @@ def report_command(
         output.say(f"✓ {folder / TERRAFORM}   # what to change in Terraform and Bicep")
     output.say(f"Next: {next_command}")
     return 0
+
+
+@contextmanager
+def _offer_period(task_list: TaskList, run: str) -> Iterator[None]:
+    """Begin an error's hint with a period's report, if RUN is a period or there is no run."""
+    try:
+        yield
+    except InputError as error:
+        now_ms = task_list.home.clock().now_ms()
+        has_no_run = run == LATEST and not task_list.index.store.roots(routine=False, limit=1)
+        with suppress(UsageError):  # RUN isn't a period
+            name = name_last_quarter(now_ms) if has_no_run else parse_period(run, now_ms).name
+            report = command(t"drengine report --period {name}")
+            error.hint = f"{report}   # for the report of a period\n  {error.hint}"
+        raise
 
 
 def _refuse_options_of_one_event() -> None:

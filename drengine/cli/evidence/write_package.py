@@ -35,6 +35,9 @@ from drengine.runs.reports.corrective_actions import (
 
 _MOST_DEVIATIONS: Final = 5
 
+NEW_KEY: Final = "signing.key"
+"""The file that is suggested to someone who has no key to sign a package with."""
+
 
 def package_report(
     task_list: TaskList,
@@ -83,27 +86,34 @@ def describe_next_steps(
     out: Path, signer: Signer, verify: str, *, has_key_option: bool
 ) -> list[str]:
     """Return the lines that name a new package, and the commands to sign it off and verify it."""
-    share_keys = "drengine people --export TRUST"
+    share_keys = "drengine people --export FOLDER   # FOLDER/trust is TRUST; send it separately"
     if has_key_option:
         share_keys = "drengine key trust TRUST NAME --sealer --public KEY.pub.pem"
+        share_keys += "   # send TRUST separately"
     sign_off = command(
         t'drengine evidence review {out} --as NAME --role management --finding "TEXT"'
     )
     return [
         f"✓ {out}, signed with key {signer.keyid[:16]}. Read its record.html before you send it.",
         f"Sign-off  {sign_off}",
-        f"Keys      {share_keys}   # send TRUST separately",
+        f"Keys      {share_keys}",
         f"Verify    {verify}",
     ]
+
+
+def has_own_key(home: Home) -> bool:
+    """Return whether this machine's user has joined with a key that can sign a package."""
+    member = read_identity(home)
+    return member is not None and member.kind != "ssh"
 
 
 def open_own_key(task_list: TaskList) -> Signer:
     """Return the key that this machine's user has joined with, to sign a package."""
     member = read_identity(task_list.home)
-    if member is None or member.kind == "ssh":  # an SSH key can't seal
+    if member is None or not has_own_key(task_list.home):
         raise UsageError(
             "a package is signed with a key file, and you have none here; nothing was signed",
-            hint="Add --key FILE. To create a key: drengine key init FILE",
+            hint=f"Add --key {NEW_KEY}. To create that key: drengine key init {NEW_KEY}",
         )
     if task_list.kit:
         return operator_signer(task_list.kit, task_list.access)

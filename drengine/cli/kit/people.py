@@ -147,6 +147,12 @@ def people_command(
             shortages = [unfilled.text for unfilled in unfilled_roles(opened, gates)]
             lines = list(_format_kit_state({**listing, "advice": shortages}))
             lines.append("To see whether this team could recover the HSM: drengine check")
+        elif export and not any(wanted.values()):
+            trust = export / "trust"
+            lines = [
+                f"Send an auditor only {trust}; the other folder has the custodians' contacts.",
+                command(t"To verify a package: drengine verify PACKAGE.zip --trust {trust}"),
+            ]
         else:
             lines = [*_format_people(listing), *_format_kit_state(listing)]
         if _waits_without_spare_owner(opened, listing):

@@ -40,6 +40,8 @@ _MAX_BYTES: Final = 100_000
 _DIGEST_DIGITS: Final = 16
 _LONGEST_NAME: Final = 100
 
+UNKNOWN_KEY: Final = "the trust folder does not know its key, so that its signature was not checked"
+
 
 @dataclass(frozen=True, slots=True)
 class Review:
@@ -312,7 +314,7 @@ def why_not_trusted(
     (signature,) = envelope.signatures
     owner = register.owner_of(signature.keyid)
     if owner is None:
-        return "the trust folder does not know its key, so that its signature was not checked"
+        return UNKNOWN_KEY
     person, key = owner
     try:
         verifies = verify_with(key, signature.sig, envelope.covered)

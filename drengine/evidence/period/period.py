@@ -67,13 +67,19 @@ def parse_period(text: str, now_ms: int) -> Period:
         name, first, last = _read_days(" ".join(text.lower().split()))
         _check_days(first, last, today)
     except ValueError as error:
-        quarter = f"{today.year}-Q{(today.month + 2) // 3}"
         raise UsageError(
             f"the period {shorten(text, 60)!r} can't be reported: {error}",
-            hint=f"Give a year, a quarter, a month or two dates, in UTC: {today.year}, {quarter},"
-            f" {today:%Y-%m} or {today:%Y}-01-01..{today}",
+            hint=f"Give a year, a quarter, a month or two dates, in UTC: {today.year},"
+            f" {name_last_quarter(now_ms)}, {today:%Y-%m} or {today:%Y}-01-01..{today}",
         ) from None
     return Period(name, _start_ms(first), _start_ms(last) + DAY_MS)
+
+
+def name_last_quarter(now_ms: int) -> str:
+    """Return the name of the last quarter that has ended, which auditors most often ask about."""
+    today = _day_of(now_ms)
+    ended = (today.month - 1) // 3
+    return f"{today.year}-Q{ended}" if ended else f"{today.year - 1}-Q4"
 
 
 def _read_days(text: str) -> tuple[str, date, date]:

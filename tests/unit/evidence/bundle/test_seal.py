@@ -88,7 +88,7 @@ def test_the_single_file_takes_the_trust_folder_as_the_command_does(
     for given in ((), (forger.path,)):
         bare = verify_standalone(*given)
         assert (bare.returncode, bare.stdout) == (2, "")
-        assert bare.stderr.startswith("usage: verify.py BUNDLE TRUST")
+        assert bare.stderr.startswith("usage: verify.py PACKAGE TRUST")
 
 
 @pytest.mark.tools("openssl")

@@ -56,4 +56,4 @@ def test_an_impossible_period_gets_its_cause_and_valid_examples(text, cause):
         parse_period(text, NOW_MS)
     examples = refusal.value.hint.partition(": ")[2].replace(" or ", ", ").split(", ")
     names = [parse_period(example, NOW_MS).name for example in examples]
-    assert names == ["2028", "2028-Q1", "2028-02", "2028-01-01..2028-02-10"]
+    assert names == ["2028", "2027-Q4", "2028-02", "2028-01-01..2028-02-10"]

@@ -154,7 +154,7 @@ def test_a_stated_start_gives_no_time_while_an_instance_is_down(incident_home, s
 @pytest.mark.parametrize("kind", [EventKind.GEO_RESTORE, EventKind.VAULT_REPAIR])
 def test_a_package_has_the_geo_restores_and_the_time_of_its_event(incident_home, monkeypatch, kind):
     home, module = incident_home, "drengine.cli.evidence.write_package"
-    monkeypatch.setattr(f"{module}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{module}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{module}.why_no_pdf", lambda: "not needed")
     if kind is EventKind.GEO_RESTORE:
         story, _ = restore_after_a_cancel(home.estate, "mi-b")

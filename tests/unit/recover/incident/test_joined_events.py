@@ -59,7 +59,7 @@ def test_the_package_of_a_joined_event_has_all_runs_and_the_earlier_start(
     incident_home, monkeypatch
 ):
     home, estate = incident_home, incident_home.estate
-    monkeypatch.setattr(f"{WRITE}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{WRITE}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{WRITE}.why_no_pdf", lambda: "not needed")
     earlier = estate.recover(**ON_BENS_LAPTOP)
     estate.follow_up(earlier, hsm="another")
@@ -126,7 +126,7 @@ def test_a_recovery_keeps_its_result_if_an_attempt_beside_it_was_cancelled_unuse
 
 def test_the_package_of_a_vaults_repair_has_its_cancelled_attempt(incident_home, monkeypatch):
     home, estate = incident_home, incident_home.estate
-    monkeypatch.setattr(f"{WRITE}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{WRITE}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{WRITE}.why_no_pdf", lambda: "not needed")
     inputs = {"incident_at": INCIDENT, "target_vault": "kv"}
     first = estate.cancel(estate.begin(VAULT, **inputs))

@@ -37,7 +37,7 @@ TRUST = ("--trust", "trust", "--unsigned-decisions")
 @pytest.fixture
 def home(incident_home, monkeypatch):
     """Olga's state directory, with her key open, and the auditor's copy of the trust folder."""
-    monkeypatch.setattr(f"{WRITE}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{WRITE}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{WRITE}.why_no_pdf", lambda: "")
     monkeypatch.setattr("drengine.recover.incident.package.pdf_of", lambda *_: b"%PDF")  # slow
     shutil.copytree(incident_home.trust[1], "trust")
@@ -104,7 +104,8 @@ def test_a_manager_outside_the_kit_signs_off_and_is_trusted_as_printed(home, fil
     type_answers(monkeypatch, "drengine.cli.evidence.evidence", True, *["a long passphrase"] * 2)
     printed = home.command(*SIGN_OFF, "--as", "manager", name="manager")
     assert files.items() < read_zip().items()
-    assert "NOT TRUSTED" in home.command("verify", "a.zip", *TRUST)
+    untrusted = home.command("verify", "a.zip", *TRUST)
+    assert ("NOT TRUSTED" in untrusted, "drengine key trust" in untrusted) == (True, True)
     advice = printed.rpartition("drengine ")[2]
     home.command(*advice.replace("TRUST", "trust").replace("FILE", "manager.pub.pem").split())
     (sign_off,) = verify_with_both(home)["package"]["sign_offs"]
