@@ -572,6 +572,8 @@ objects:
     stated_start: string - What follows from a start that was stated after sealing, for people; may be empty.
     stated_time: Measured|null - The recovery time by that start; null if none follows.
     protection: string - Whether the estate is ready for another loss, for people; empty unless it is a recovery.
+    title: string - The runbook's title, for people.
+    cause: string - What kept consumers from their key, for people; empty if no cause was found.
   Measured:
     actual_ms: integer|null - The measured time; null if there is none.
     target_ms: integer|null - The objective; null if there is none.

@@ -128,6 +128,7 @@ def crowded_decade():
             is_lab=number % 7 == 0,
             runbook=long_name,
             subject=long_name,
+            title=sentence,
             **variants[number % 5],
         )
         for number in range(300)

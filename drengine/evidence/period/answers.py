@@ -25,7 +25,7 @@ from drengine.evidence.text import day, duration_at_most
 from drengine.runbook.types.runbook import RunClass
 
 _MOST_LINES: Final = 8
-_ROOM_FOR_EVENTS: Final = 1_150
+_ROOM_FOR_EVENTS: Final = 1_400
 """The characters for the lines of events in all answers together, so that the first sheet fits."""
 
 _ROOM_FOR_LIST: Final = 520
@@ -125,13 +125,14 @@ def describe_objective(measured: Measured) -> str:
     if measured.target_ms is None:
         return "no objective"
     label = "default objective" if measured.is_default else "objective"
-    return f"{label} {format_duration(measured.target_ms)}: {describe_reached(measured)}"
+    reached = describe_reached(measured)
+    if measured.reached is Reached.NOT_SHOWN:  # alone, those words read as "hidden"
+        reached += " to be met"
+    return f"{label} {format_duration(measured.target_ms)}: {reached}"
 
 
 def describe_reached(measured: Measured) -> str:
     """Return whether an objective was reached. A rehearsal meets it only for the keys."""
-    if measured.reached is Reached.NOT_SHOWN:  # "not shown" would read as hidden
-        return "not demonstrated"
     is_partial = measured.is_for_keys and measured.reached is Reached.MET
     return "met for the keys" if is_partial else str(measured.reached)
 
@@ -253,9 +254,8 @@ def _describe_event(event: EventRow, estate: str) -> str:
     if event.cause:
         sentences.append(f"Cause: {shorten(event.cause.rstrip('.'), _LONGEST_TEXT)}.")
     if event.cancelled_runs and event.end is not EventEnd.CANCELLED:
-        sentences.append(
-            f"{format_count(event.cancelled_runs, 'attempt was', 'attempts were')} cancelled."
-        )
+        attempts = format_count(event.cancelled_runs, "attempt was", "attempts were")
+        sentences.append(f"{attempts} cancelled.")
     if event.recovery_time.actual_ms is not None:
         sentences.append(f"Recovery time {describe_measured(event.recovery_time)}.")
     elif event.recovery_time.target_ms is not None:
@@ -370,7 +370,7 @@ def _answer_actions(report: PeriodReport) -> Answer:
     if later:
         text += f" {later} opened after the period."
     if report.open_tasks:
-        text += f" Still to do now, from its events: {format_count(report.open_tasks, 'task')}."
+        text += f" Open now: {format_count(report.open_tasks, 'task')} from these events."
         health = Health.AT_RISK if health is None else health
     lines = [_describe_action(action) for action in actions]
     return Answer("Actions", text, health, _add_rest(_fit(lines, _ROOM_FOR_LIST), len(actions)))
@@ -391,7 +391,5 @@ def _describe_missing_sources(report: PeriodReport) -> str:
         sources = format_count(unread, "source")
         sentences.append(f"{sources} couldn't be read or verified, so facts may be missing.")
     if report.sources.kit_problem:
-        sentences.append(
-            "The team's shared storage couldn't be read, so newer facts may be missing."
-        )
+        sentences.append("The team's shared storage couldn't be read, so facts may be missing.")
     return " ".join(sentences)

@@ -166,3 +166,10 @@ def test_a_finding_that_blocked_a_recovery_counts_after_it_has_ended(is_blocker,
     ended = FindingRow("R01", "No quorum.", START, START + 80 * DAY, is_blocker)
     findings = answer("Findings", checks=checks(findings=[ended]))
     assert (findings.health, "blocked" in findings.text) == (health, is_blocker)
+
+
+def test_an_events_line_says_what_was_done_why_and_that_an_attempt_was_cancelled():
+    told = {"title": "Recover the databases", "cause": "the key is disabled", "cancelled_runs": 1}
+    (line,) = answer("Incidents", events=[event(category=EventCategory.INCIDENT, **told)]).details
+    assert all(words in line for words in (told["title"], told["cause"], "1 attempt was cancelled"))
+    assert "mhsm-rehearsal" not in line
