@@ -7,8 +7,9 @@ from typing import Final
 from drengine.common.text import format_count, shorten
 from drengine.evidence.bundle.compare_facts import is_this_build
 from drengine.evidence.operations.period_package import PeriodCheck
+from drengine.evidence.period.answers import find_ending, has_tried_nothing
 from drengine.evidence.period.checks import BackupDay
-from drengine.evidence.period.events import EventRow
+from drengine.evidence.period.events import EventCategory, EventRow
 from drengine.evidence.period.report import PeriodReport
 
 _MOST_NAMED: Final = 3
@@ -73,10 +74,19 @@ def _describe_checks(report: PeriodReport) -> str:
 def _count_events(rows: Sequence[EventRow]) -> str:
     if not rows:
         return "no event"
-    kinds = Counter(row.category for row in rows).items()
-    results = Counter(row.headline for row in rows).items()
-    counted = ", ".join(format_count(count, kind) for kind, count in kinds)
-    return f"{counted} ({'; '.join(f'{count} {result}' for result, count in results)})"
+    endings: dict[str, Counter[str]] = {}
+    for row in rows:  # counted as on the record's first page
+        is_no_test = row.category is EventCategory.TEST and has_tried_nothing(row)
+        kind = "other exercise" if is_no_test else row.category
+        endings.setdefault(kind, Counter())[find_ending(row)] += 1
+    return "; ".join(
+        f"{format_count(counts.total(), kind)} ({_list_counts(counts)})"
+        for kind, counts in endings.items()
+    )
+
+
+def _list_counts(counts: Counter[str]) -> str:
+    return ", ".join(f"{count} {ending}" for ending, count in counts.items())
 
 
 def _name(ids: Sequence[str]) -> str:

@@ -4,7 +4,7 @@ Horizontal positions are percentages, so a drawing fits any width and its text k
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from enum import Enum
 from itertools import groupby
@@ -97,7 +97,12 @@ class Stretch:
 
 def lay_out_times(events: Sequence[EventRow]) -> TimeChart | None:
     """Return the chart of these events; None if no event is about a recovery."""
-    events = [event for event in events if _is_charted(event)]
+    # A stated start only lengthens a time, so the sealed one would look better than it was.
+    events = [
+        replace(event, recovery_time=event.stated_time or event.recovery_time)
+        for event in events
+        if _is_charted(event)
+    ]
     if not events:
         return None
     times = [event.recovery_time for event in events]

@@ -140,3 +140,8 @@ def test_a_finding_that_returns_has_one_row_with_all_its_days():
     page = render_period(report(checks=checks(findings=[first, again, other])))
     rows = section(page, "findings").split("<tr>")[2:]
     assert [re.findall(r"2027-01-(\d\d)", row) for row in rows] == [["08", "01", "02"], ["08"]]
+
+
+def test_the_chart_counts_from_a_stated_start():
+    (point,) = lay_out_times([event(stated_time=LATE["recovery_time"])]).points
+    assert (point.label, point.y < point.objective_y) == ("5h", True)

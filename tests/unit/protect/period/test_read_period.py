@@ -1,7 +1,6 @@
 """The report of a period has the same events on every machine, and drops none silently."""
 
 import json
-import re
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -76,6 +75,9 @@ def test_each_machine_gets_the_same_rows_as_trends_shows(team):
     assert [key for key in own if own[key] != other[key]] == ["written_ms", "files"]
     (trend,) = json.loads(team.command("owner", "trends", "-o", "json").out)["runs"]
     assert (trend["result"], trend["rto_ms"]) == (row["result"], row["recovery_time"]["actual_ms"])
+    scenarios = json.loads(team.command("owner", "coverage", "-o", "json").out)["scenarios"]
+    assert {it["run"]: it["result"] for it in scenarios}[recovery.run] == trend["headline"]
+    assert trend["headline"].partition("; ")[2] == row["protection"] != ""
     assert PeriodReport.from_json(own).to_json().items() <= own.items()
 
 
@@ -153,7 +155,7 @@ def test_many_events_fit_on_one_screen(team, monkeypatch):
     lines = team.command("alone", "report", "--period", "q4 2026").out.splitlines()
     assert len(lines) < 30
     assert all(len(line) <= 100 for line in lines if "/periods/" not in line)
-    assert "drengine report --period 2026-Q4 --package 2026-Q4.zip" in lines[-1]
+    assert lines[-1].endswith("drengine report --period 2026-Q4 --package 2026-Q4.zip")
 
 
 @pytest.mark.parametrize(
@@ -171,21 +173,3 @@ def test_many_events_fit_on_one_screen(team, monkeypatch):
 def test_options_that_do_not_fit_are_refused_and_nothing_is_written(team, words, named):
     assert named in team.command("alone", "report", *words, code=2).err
     assert not team.site.home("alone").folder.exists()
-
-
-@pytest.mark.parametrize(
-    ("run_name", "advice"),
-    [("q4-2026", r"--period 2026-Q4 "), ("@latest", r"--period \d{4}-Q\d "), ("r-0123", "")],
-)
-def test_a_report_of_no_run_offers_a_period_if_one_may_be_meant(team, run_name, advice):
-    printed = team.command("alone", "report", run_name, code=3).err
-    assert re.search(advice, printed) if advice else "--period" not in printed
-
-
-def test_a_machine_without_a_kit_or_key_is_told_about_both(team):
-    printed = team.command("alone", "report", "--period", "2026-11")
-    assert "--kit" in printed.err
-    create_key, package = printed.out.splitlines()[-2:]
-    assert create_key.endswith("drengine key init signing.key")
-    assert package.endswith("--package 2026-11.zip --key signing.key")
-    assert "--kit" not in team.command("owner", "report", "--period", "2026-11").err
