@@ -10,10 +10,10 @@ from drengine.common.text import format_names
 from drengine.runbook.command_output import has_unmasked_secret
 
 
-def describe_apparent_secrets(bundle: Path) -> list[str]:
+def describe_apparent_secrets(bundle: Path, package: Path | None = None) -> list[str]:
     """Return a warning for each journal of an intact bundle that appears to hold a secret.
 
-    A warning names the lines, and never quotes them.
+    A warning names the lines, and never quotes them. With `package`, it names paths within that.
     """
     has_secret = lru_cache(maxsize=4_096)(has_unmasked_secret)  # most texts are repeated
     warnings = []
@@ -25,8 +25,9 @@ def describe_apparent_secrets(bundle: Path) -> list[str]:
                 if any(map(has_secret, _texts_in(decode(line)["body"])))
             ]
         if places:
+            name = journal.relative_to(package) if package else journal
             warnings.append(
-                f"{journal} appears to hold a secret ({format_names(places)}). A sealed journal"
+                f"{name} appears to hold a secret ({format_names(places)}). A sealed journal"
                 " can't be changed: if it is a secret, rotate it before you share the package."
             )
     return warnings

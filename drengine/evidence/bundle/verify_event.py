@@ -9,17 +9,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from drengine.common.canonical_json import parse_line
 from drengine.engine.journal.codec import MAX_LINE_BYTES, records_of
 from drengine.engine.journal.verify import Problem
 from drengine.engine.state.first_record import as_first_record
 from drengine.engine.state.run import RunStatus
-from drengine.engine.trust.check_approval import why_not_sealed
-from drengine.engine.trust.dsse import read_envelope
 from drengine.engine.trust.trust_folder import Trust
 from drengine.evidence.bundle.folder import JOURNALS
 from drengine.evidence.bundle.incident import RunEvidence, run_problems
-from drengine.evidence.bundle.layout import ATTESTATION
 from drengine.evidence.bundle.period_package import PackagedEvent
 from drengine.evidence.bundle.verify_bundle import BundleReport, verify_bundle, verify_without_trust
 from drengine.evidence.bundle.verify_folder import VerifyReport, verify_folder
@@ -79,17 +75,10 @@ def _verify_sealed(bundle: Path, trust: Trust | None) -> tuple[BundleReport, str
     if trust is None:
         return verify_without_trust(bundle), ""
     report = verify_bundle(bundle, trust, takes_unsigned=True)  # the screen names those events
-    if not report.problems or _has_false_seal(bundle, trust):
+    if not report.problems:
         return report, ""
     first = report.problems[0]
     return verify_without_trust(bundle), first.reason if first.place == bundle.name else str(first)
-
-
-def _has_false_seal(bundle: Path, trust: Trust) -> bool:
-    """Whether a seal names a trusted key, but isn't its signature."""
-    envelope = read_envelope(parse_line((bundle / ATTESTATION).read_bytes()))
-    is_known = any(key.keyid == envelope.signatures[0].keyid for key in trust.sealers)
-    return is_known and bool(why_not_sealed(envelope, trust.sealers))
 
 
 def _compare_first_records(top: Path, packaged: PackagedEvent) -> Iterator[Problem]:

@@ -26,6 +26,7 @@ from drengine.evidence.bundle.period_package import (
     list_figures,
     render_files,
 )
+from drengine.evidence.bundle.secret_scan import describe_apparent_secrets
 from drengine.evidence.bundle.verify_event import verify_event
 from drengine.evidence.bundle.verify_folder import MALFORMED_INPUT_ERRORS
 from drengine.evidence.corrective_actions_store import read_additions
@@ -157,6 +158,9 @@ def _add_record(task_list: TaskList, packaged: PackagedEvent, top: Path, folder:
     checked = verify_event(top, packaged, None)
     if checked.problems:
         raise ValueError(checked.problems[0])
+    for row in packaged.evidence:
+        for line in describe_apparent_secrets(top / row.folder, top):
+            task_list.reporter.warning(f"⚠ {line}")
     evidence = [
         replace(row, folder=row.folder.removeprefix(f"{folder}/")) for row in packaged.evidence
     ]

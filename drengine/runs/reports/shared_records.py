@@ -4,7 +4,8 @@ Everything is stored on this machine first. What belongs to a kit and isn't in i
 by the next command that can sign, so a missing passphrase or a kit that is down loses nothing.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
@@ -46,6 +47,7 @@ from drengine.runs.reports.signed_entries import (
     put_entries,
     read_kit_entries,
 )
+lazy from drengine.engine.journal.combined import temporary_store
 lazy from drengine.evidence.period.report import UnreadRecord
 lazy from drengine.runs.drive.with_kit import operator_signer
 
@@ -56,8 +58,7 @@ def share_records(kit: Kit, access: KitAccess, reporter: Reporter) -> None:
     The key is opened only if there is something to sign. What can't be done is only a warning.
     """
     try:
-        with kit.home.open(only_reads=True) as store:
-            owner = _Ownership(kit, store)
+        with _open_ownership(kit) as owner:
             signed = _fetch(owner)
             if unsigned := owner.list_unsigned(read_own_entries(kit.home.folder), signed):
                 _sign(owner, unsigned, access, reporter)
@@ -78,8 +79,8 @@ def share_records(kit: Kit, access: KitAccess, reporter: Reporter) -> None:
 def fetch_records(kit: Kit) -> None:
     """Get the kit's actions and additions, and publish nothing. A failure is only a warning."""
     try:
-        with kit.home.open(only_reads=True) as store:
-            _fetch(_Ownership(kit, store))
+        with _open_ownership(kit) as owner:
+            _fetch(owner)
     except DrError as error:
         kit.reporter.warning(f"⚠ Other machines' additions may be missing: {error.message}")
 
@@ -137,8 +138,7 @@ def read_team_actions(
     if kit is None:
         entries = [*own, *read_signed_entries(home.folder)]
     else:
-        with home.open(only_reads=True) as store:
-            owner = _Ownership(kit, store)
+        with _open_ownership(kit) as owner:
             signed = _fetch(owner)
             unread |= signed.unread | _describe_unsigned(owner, own, signed.entries)
             entries = [*signed.entries, *map(_mark_closure, owner.list_unsigned(own, signed))]
@@ -170,6 +170,13 @@ def _describe_unsigned(
             why = "it isn't signed, and is only on this machine"
             unread[f"an addition to {entry.fields['run']}"] = why
     return unread
+
+
+@contextmanager
+def _open_ownership(kit: Kit) -> Iterator[_Ownership]:
+    """Open this machine's runs. A state directory without any gets no store."""
+    with kit.home.open(only_reads=True) if kit.home.has_runs() else temporary_store() as store:
+        yield _Ownership(kit, store)
 
 
 @dataclass

@@ -356,6 +356,12 @@ def test_a_run_that_has_ended_does_not_verify_without_its_seal(month, monkeypatc
     assert f"FAILED  events/{month.test}" in script("b.zip", "trust", code=9)
 
 
+def test_a_journal_with_an_apparent_secret_is_named_by_its_path_in_the_package(month, monkeypatch):
+    monkeypatch.setattr("drengine.evidence.bundle.secret_scan.has_unmasked_secret", bool)
+    printed = command("report", "--period", "2026-11", "--package", "b.zip")
+    assert f" events/{month.test}/runs/{month.test}/journals/{month.test}.jsonl" in printed
+
+
 def test_too_much_evidence_is_refused_before_any_is_gathered(monkeypatch):
     monkeypatch.setattr(writer, "MAX_ENTRIES", 20)
     monkeypatch.delattr(writer, "gather_event_evidence")

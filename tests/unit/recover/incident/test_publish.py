@@ -17,6 +17,7 @@ from unit.recover.incident.incident_home import incident_home
 from drengine.common.errors import UsageError
 from drengine.common.times import DAY_MS
 from drengine.engine.state.notes import SEALED
+from drengine.evidence.corrective_actions_store import open_action
 from drengine.evidence.operations.review import ReviewRequest, add_review
 from drengine.evidence.operations.verify import verify
 from drengine.evidence.report.readiness import HsmReadiness, ReadinessCheck
@@ -34,6 +35,7 @@ from drengine.protect.check.drive_runbook import CheckJob
 from drengine.recover.incident import wrap_up
 from drengine.recover.incident.bundles import _list_lacking
 from drengine.recover.incident.event_evidence import gather_event_evidence
+from drengine.recover.incident.report import report_incident
 from drengine.recover.incident.task_list import open_task_list
 from drengine.runs.drive.options import KitAccess
 from drengine.runs.reports.seal import SealOptions, seal
@@ -280,7 +282,7 @@ def test_the_package_of_an_exercise_is_the_same_on_a_machine_without_the_run(
     incident_home, monkeypatch
 ):
     module = "drengine.cli.evidence.write_package"
-    monkeypatch.setattr(f"{module}._open_own_key", lambda _: kits.signer("olga"))
+    monkeypatch.setattr(f"{module}.open_own_key", lambda _: kits.signer("olga"))
     monkeypatch.setattr(f"{module}.why_no_pdf", lambda: "it is slow")
     site, run = incident_home.site, RecoveryJournals(incident_home.store, "drill").recover().run
     KitCopy(incident_home.kit, incident_home.store, run, kits.signer("olga")).update()
@@ -292,3 +294,15 @@ def test_the_package_of_an_exercise_is_the_same_on_a_machine_without_the_run(
         with ZipFile(f"{name}.zip") as package:
             figures.append(json.loads(package.read("signatures/manifest.json"))["figures"])
     assert figures[0] == figures[1]
+
+
+def test_a_record_names_no_corrective_action_of_another_kit(team, monkeypatch):
+    run, home, kit_id = team.run(), team.site.home("otto"), team.site.chain[-1].kit_id
+    planned = SimpleNamespace(id=kit_id)
+    monkeypatch.setattr("drengine.recover.incident.report.kit_of_run", lambda *_: planned)
+    for title, owner in (("Here", kit_id), ("There", "0" * 64)):
+        fields = {"title": title, "owner": "otto", "due": "", "run": "", "lesson": ""}
+        open_action(home.folder, fields, "2026-11-01T00:00:00.000Z", kit_id=owner)
+    with team.open("otto") as task_list:
+        record = report_incident(task_list, run, {}).record
+    assert [action.title for action in record.follow_up.actions] == ["Here"]
