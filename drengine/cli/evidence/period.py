@@ -57,7 +57,8 @@ def report_period(task_list: TaskList, request: PeriodRequest) -> int:
     if not has_own_key(task_list.home):
         options += ["--key", NEW_KEY]
         if not Path(NEW_KEY).exists():
-            closing.append(f"To sign a package, first create a key: drengine key init {NEW_KEY}")
+            create_key = command(t"drengine key init {NEW_KEY}")
+            closing.append(f"To sign a package, first create a key: {create_key}")
     next_command = command(t"drengine report --period {name} {options}")
     if request.output_format == "json":
         return output.emit(_SCHEMA, {**report.to_json(), "files": files, "next": next_command})

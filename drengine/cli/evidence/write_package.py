@@ -86,7 +86,7 @@ def describe_next_steps(
     out: Path, signer: Signer, verify: str, *, has_key_option: bool
 ) -> list[str]:
     """Return the lines that name a new package, and the commands to sign it off and verify it."""
-    share_keys = "drengine people --export FOLDER   # FOLDER/trust is TRUST; send it separately"
+    share_keys = "drengine people --export FOLDER   # send FOLDER/trust separately, as TRUST"
     if has_key_option:
         share_keys = "drengine key trust TRUST NAME --sealer --public KEY.pub.pem"
         share_keys += "   # send TRUST separately"
@@ -113,7 +113,7 @@ def open_own_key(task_list: TaskList) -> Signer:
     if member is None or not has_own_key(task_list.home):
         raise UsageError(
             "a package is signed with a key file, and you have none here; nothing was signed",
-            hint=f"Add --key {NEW_KEY}. To create that key: drengine key init {NEW_KEY}",
+            hint=command(t"Add --key {NEW_KEY}. To create that key: drengine key init {NEW_KEY}"),
         )
     if task_list.kit:
         return operator_signer(task_list.kit, task_list.access)

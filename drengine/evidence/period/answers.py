@@ -9,7 +9,7 @@ from typing import Final
 
 from drengine.common.ids import RunId
 from drengine.common.text import format_count, format_duration, shorten
-from drengine.estate.recovery.outcome import Reached
+from drengine.estate.recovery.outcome import Reached, Verdict
 from drengine.estate.recovery.rows import Health
 from drengine.evidence.period.checks import BackupDay, CheckSummary
 from drengine.evidence.period.events import (
@@ -247,7 +247,9 @@ def _describe_event(event: EventRow, estate: str) -> str:
     elif event.is_lab:
         what = f"{event.category}, {what}"
     result = shorten(event.headline, _LONGEST_TEXT)
-    is_said = event.end in result.replace("not finished", EventEnd.UNFINISHED)
+    is_said = event.end in result or (
+        event.end is EventEnd.UNFINISHED and event.result == Verdict.NOT_FINISHED
+    )
     if event.end is not EventEnd.FINISHED and not is_said:
         result += f" ({event.end})"
     sentences = [f"{day(event.began_ms)} {what}: {result}."]
