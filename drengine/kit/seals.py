@@ -19,7 +19,7 @@ from drengine.engine.trust.signatures import Signer
 from drengine.kit.format.records import KitRecord
 from drengine.kit.kit import MAX_OBJECT_BYTES, Kit
 
-_SEALS: Final = "seals"
+SEALS: Final = "seals"
 _BUNDLES: Final = "bundles"  # sorts first, so no record is uploaded before its files
 _MAX_UNPACKED_BYTES: Final = 2 << 30
 
@@ -42,7 +42,7 @@ class PublishedSeal:
 
 def read_seals(kit: Kit, run: str = "") -> list[PublishedSeal]:
     """Return what operators have published, or only for `run`; the newest of each run first."""
-    return list(kit.parse_records(f"{_SEALS}/{run}" if run else _SEALS, _parse_seal))
+    return list(kit.parse_records(f"{SEALS}/{run}" if run else SEALS, _parse_seal))
 
 
 def _parse_seal(record: KitRecord) -> PublishedSeal:
@@ -56,7 +56,7 @@ def _parse_seal(record: KitRecord) -> PublishedSeal:
 
 def put_seal(kit: Kit, seal: PublishedSeal, signer: Signer) -> None:
     """Queue the signed record of a bundle whose files were put, for `Kit.flush`."""
-    kit.put_record(f"{_SEALS}/{seal.run}", asdict(seal), signer)
+    kit.put_record(f"{SEALS}/{seal.run}", asdict(seal), signer)
 
 
 def put_bundle_file(kit: Kit, data: bytes) -> str:

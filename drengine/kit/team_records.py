@@ -49,7 +49,8 @@ def upload_team_records(kit: Kit, unread: Collection[str]) -> bool:
     for folder in (ACTIONS, ADDITIONS) if kit.problem is None else ():
         with suppress(KitUnavailable):  # `flush` finds the outage
             valid = set(kit.local.files.names(folder)).difference(unread)
-            for name in valid.difference(kit.storage.names(folder)):
+            unlisted = valid.difference(kit.storage.names(folder))
+            for name in unlisted - kit.storage.archived_names():
                 kit.put_file(name, kit.read_unverified(name) or b"")
     outbox = kit.local.outbox
     return not any((*outbox.names(ACTIONS), *outbox.names(ADDITIONS))) or kit.flush()

@@ -41,7 +41,7 @@ from drengine.kit.journals import CopyHead
 from drengine.recover.incident.make_room import offer_to_cancel_planned_work
 from drengine.recover.incident.operator import MissingKeyChoice
 from drengine.recover.incident.session import RecoverySession
-from drengine.recover.incident.wrap_up import write_final_report
+from drengine.recover.incident.wrap_up import upload_bundles, write_final_report
 from drengine.recover.planner.directions import Direction
 from drengine.runbook.types.plan import Plan
 from drengine.runbook.types.runbook import RunClass
@@ -417,6 +417,8 @@ class TerminalOperator(TerminalPlanner):
         result = DriveResult(view, None, (), ended)
         down = self._read_still_down(ended)
         code = _count_outages(ended.code, view, down)
+        if session.request.kit and session.copies_to_kit:
+            upload_bundles(session.request.kit)
         report = write_final_report(self.home, session.request.kit, recovery, session.reporter)
         if self.is_text:
             show_end(

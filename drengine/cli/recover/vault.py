@@ -43,7 +43,12 @@ from drengine.present.watch import TenantWatch
 from drengine.recover.incident.changed_inputs import describe_ended_exclusion, keep_exclusions
 from drengine.recover.incident.open_repairs import find_open_repairs, read_last_inputs
 from drengine.recover.incident.vault_run import cancel_if_unwanted, request_repair
-from drengine.recover.incident.wrap_up import seal_and_verify, update_kit, write_vault_record
+from drengine.recover.incident.wrap_up import (
+    seal_and_verify,
+    update_kit,
+    upload_bundles,
+    write_vault_record,
+)
 from drengine.recover.planner.choose_work import Learned
 from drengine.recover.planner.find_options import RecoverRequest
 from drengine.recover.planner.needed_people import (
@@ -262,6 +267,8 @@ def drive_and_record(operator: TerminalOperator, run: Plan | RunId) -> int:
         if not operator.outputs.no_copy:
             update_kit(kit, operator.access, ended.run)
         seal_and_verify(kit, operator.access, ended.run)
+        if not operator.outputs.no_copy:
+            upload_bundles(kit)
     if ended.status is RunStatus.FINISHED:
         write_vault_record(operator.home, ended.run, Terminal(operator.home))
     return operator.show_run(result)

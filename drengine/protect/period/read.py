@@ -1,11 +1,14 @@
 """Read the report of a period from this machine and the kit."""
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
 from drengine.common.errors import DrError
 from drengine.common.ids import RunId
+from drengine.common.text import format_count
 from drengine.estate.recovery.backup_restore import RestoreOutcome
 from drengine.estate.recovery.restore_history import RunRestore
 from drengine.evidence.controls.coverage import Coverage
@@ -16,10 +19,12 @@ from drengine.evidence.period.checks import CheckSummary
 from drengine.evidence.period.events import EventRow
 from drengine.evidence.period.period import Period
 from drengine.evidence.period.report import LastRestore, PeriodReport, Sources, UnreadRecord
+from drengine.kit.format.records import CHECKS, time_in_name
 from drengine.kit.kit import Kit
 from drengine.kit.production import production_hsm_name
 from drengine.kit.restores import read_restores
 from drengine.kit.run_link import kit_link
+from drengine.kit.storage import REHYDRATE
 from drengine.protect.period.checks import read_checks
 from drengine.protect.period.drills import read_drills
 from drengine.protect.period.read_events import EventReader
@@ -28,6 +33,8 @@ from drengine.recover.incident.task_list import TaskList, list_tasks
 from drengine.runs.history.restores import find_run_restore
 from drengine.runs.history.task_closures import kit_of_run
 from drengine.runs.reports.shared_records import read_team_actions
+
+_FOLDERS_OF_REPORT: Final = (CHECKS, "actions", "additions", "closures", "restores", "runs")
 
 
 def read_period(task_list: TaskList, period: Period, frameworks: Sequence[str]) -> PeriodReport:
@@ -201,6 +208,21 @@ def _list_unread_in_kit(task_list: TaskList, period: Period) -> Iterator[UnreadR
             yield UnreadRecord(run, why)
     if task_list.kit:
         yield from (UnreadRecord(name, why) for name, why in task_list.kit.skipped.items())
+        yield from _list_archived(task_list.kit, period)
+
+
+def _list_archived(kit: Kit, period: Period) -> Iterator[UnreadRecord]:
+    """Yield each folder with archived files that this machine lacks. Listings leave those out."""
+    counts: Counter[str] = Counter()
+    for name in kit.storage.archived_names():
+        folder = name.partition("/")[0]
+        signed_ms = time_in_name(name) if folder == CHECKS else None
+        is_needed = folder in _FOLDERS_OF_REPORT and (signed_ms is None or signed_ms in period)
+        if is_needed and not (kit.local.files.root / name).exists():
+            counts[folder] += 1
+    for folder, count in counts.items():
+        why = f"the archive tier has {format_count(count, 'file')} of this folder. {REHYDRATE}"
+        yield UnreadRecord(f"{folder}/", why)
 
 
 def _keep_each_name_once(unread: Sequence[UnreadRecord]) -> list[UnreadRecord]:

@@ -20,7 +20,7 @@ from drengine.host.reporter import SILENT, Reporter
 from drengine.kit.format.version import OPERATOR
 from drengine.kit.identity import read_identity
 from drengine.kit.journals import kit_runs
-from drengine.kit.kit import Kit
+from drengine.kit.kit import Kit, silent_view
 from drengine.kit.open_work import OpenWork
 from drengine.kit.run_approvers import extend_chain
 from drengine.kit.run_versions import versions_of
@@ -34,6 +34,7 @@ from drengine.runs.history.protection import waits_for_signature
 from drengine.runs.history.recoveries import KnownRun
 from drengine.runs.history.run_marks import require_and_note_review, unsigned_starter
 lazy from drengine.evidence.operations.verify import verify
+lazy from drengine.kit.seals import SEALS
 lazy from drengine.recover.incident.bundles import queue_bundle, read_bundle
 lazy from drengine.recover.incident.publish import why_private
 lazy from drengine.recover.incident.report import write_incident_report, write_test_record
@@ -103,6 +104,15 @@ def _queue_for_kit(kit: Kit, folder: Path, signer: Signer) -> None:
         bundle = read_bundle(folder)
         if bundle and not why_private(kit, bundle):
             queue_bundle(kit, bundle, signer)
+
+
+def upload_bundles(kit: Kit) -> None:
+    """Upload the bundles that were signed for the kit, once no run waits for that.
+
+    Each run uploads those of the earlier ones. In an outage, `publish_pending` does it later.
+    """
+    if kit.problem is None and any(kit.local.outbox.names(SEALS)):
+        silent_view(kit).flush()
 
 
 def write_final_report(

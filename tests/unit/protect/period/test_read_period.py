@@ -15,11 +15,16 @@ from drengine.cli.main import run
 from drengine.common.times import utc_ms
 from drengine.estate.recovery.backup_restore import BackupRestore, RestoreOutcome
 from drengine.estate.recovery.restore_history import RunRestore
+from drengine.evidence.corrective_actions_store import read_own_entries
 from drengine.evidence.period.report import PeriodReport
 from drengine.kit.journals import KitCopy
+from drengine.kit.kit import Kit
 from drengine.kit.open import KitUse
 from drengine.kit.restores import put_restore
+from drengine.kit.storage import Folder
+from drengine.kit.team_records import upload_team_records
 from drengine.protect.period import read_events
+from drengine.runs.reports.signed_entries import put_entries
 
 pytestmark = pytest.mark.expensive
 
@@ -173,3 +178,26 @@ def test_many_events_fit_on_one_screen(team, monkeypatch):
 def test_options_that_do_not_fit_are_refused_and_nothing_is_written(team, words, named):
     assert named in team.command("alone", "report", *words, code=2).err
     assert not team.site.home("alone").folder.exists()
+
+
+def test_archived_files_are_named_on_a_machine_that_lacks_them(team, monkeypatch):
+    team.command("olga", "actions", "add", "Alert", "--owner=olga", "--due=2026-11-01")
+    with team.site.open() as kit:
+        put_entries(kit, read_own_entries(kit.home.folder), kits.signer("olga"))
+        assert kit.flush()
+    root, list_names = team.site.root, Folder.names
+    archived = frozenset(list_names(Folder(root), "actions"))
+
+    def list_online(storage, folder):
+        hidden = storage.archived_names()
+        return (name for name in list_names(storage, folder) if name not in hidden)
+
+    monkeypatch.setattr(Folder, "names", list_online)
+    monkeypatch.setattr(
+        Folder, "archived_names", lambda storage: archived if storage.root == root else frozenset()
+    )
+    assert [row["name"] for row in team.report("owner")["sources"]["unread"]] == ["actions/"]
+    assert team.report("olga")["sources"]["unread"] == []
+    with team.site.open() as kit:
+        monkeypatch.setattr(Kit, "put_file", lambda *_: pytest.fail("it is in the kit already"))
+        assert upload_team_records(kit, ())

@@ -170,6 +170,16 @@ def test_recover_signs_a_new_bundle_for_the_kit_but_leaves_its_upload_for_later(
     assert team.publish() == ({run}, [run])
 
 
+def test_the_last_bundle_of_a_recovery_is_uploaded_at_its_end(team, monkeypatch):
+    monkeypatch.setattr(wrap_up, "_is_unsigned", lambda *_: False)
+    monkeypatch.setattr(wrap_up, "verify", partial(verify, accept_unsigned=True))
+    run = team.run()
+    with team.open("otto") as task_list:
+        wrap_up.seal_and_verify(task_list.kit, task_list.access, run)
+        wrap_up.upload_bundles(task_list.kit)
+    assert [folder.name for folder in (team.site.root / "seals").iterdir()] == [run]
+
+
 def test_another_operator_takes_a_bundle_seals_an_ended_run_and_leaves_an_open_one(team):
     sealed, ended, still_open = team.run(), team.run("cancel"), team.run("")
     team.seal(sealed)
