@@ -39,8 +39,8 @@ def describe_period_result(check: PeriodCheck) -> Iterator[str]:
         runs = list(dict.fromkeys(use["run"] for use in notes.break_glass))
         yield f"⚠ BREAK-GLASS was used, so one approval was enough: {_name(runs)}."
     if unread := report.sources.unread:
-        records = format_count(len(unread), "record")
-        yield f"⚠ The record names {records} that couldn't be read or verified."
+        sources = format_count(len(unread), "source")
+        yield f"⚠ The record names {sources} that couldn't be read or verified."
     yield from (f"· {line}" for line in list_period_unchecked(check))
     if notes.doubts:
         events = format_count(len(notes.doubts), "event doesn't", "events don't")
@@ -56,7 +56,7 @@ def list_period_unchecked(check: PeriodCheck) -> list[str]:
     stated = "the last restore, corrective actions, tasks, controls, drills"
     return [
         f"Not recomputed: {stated}, the events' own records, the PDF.",
-        f"Not checked: {pages}that the records match Azure; that no event or sign-off is missing.",
+        f"Not checked: {pages}that the logs match Azure; that no event or sign-off is missing.",
     ]
 
 
