@@ -5,7 +5,7 @@ from dataclasses import replace
 from drengine.common.times import typed_ms
 from drengine.estate.recovery.outcome import Reached
 from drengine.estate.recovery.rows import Health
-from drengine.evidence.controls.coverage import Covered
+from drengine.evidence.controls.coverage import FRAMEWORKS, Coverage, Covered
 from drengine.evidence.period.checks import BackupDay, CheckSummary, FindingRow, Gap
 from drengine.evidence.period.events import EventCategory, EventEnd, EventRow, Measured
 from drengine.evidence.period.period import Period
@@ -151,3 +151,10 @@ def crowded_decade():
         ],
         sources=Sources(3, sentence, 400, 3000, [UnreadRecord(long_name, sentence)]),
     )
+
+
+def coverage_of(runs, actions=None, *, frameworks=FRAMEWORKS, count_lab=False):
+    """Return each control with the one of these runs that supports it best."""
+    coverage = Coverage(frameworks, count_lab=count_lab)
+    coverage.add(runs, actions)
+    return coverage.rows()

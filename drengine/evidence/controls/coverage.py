@@ -188,16 +188,3 @@ class _Rank:
     conditions_met: int
     ended_ms: int
     run: str
-
-
-def coverage_of(
-    runs: Iterable[EvidenceFacts],
-    actions: JsonObject | None = None,
-    *,
-    frameworks: Iterable[str] = FRAMEWORKS,
-    count_lab: bool = False,
-) -> list[Covered]:
-    """Return each control with the one of these runs that supports it best."""
-    coverage = Coverage(frameworks, count_lab=count_lab)
-    coverage.add(runs, actions)
-    return coverage.rows()

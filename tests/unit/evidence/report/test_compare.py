@@ -8,6 +8,7 @@ import pytest
 from support import recovery_stories
 from support.journal_story import Story, make_plan
 from support.memory_store import MemoryStore
+from support.periods import coverage_of
 from support.schemas import fully_described
 
 from drengine.cli.evidence.compare import _format_trend
@@ -16,7 +17,7 @@ from drengine.engine.journal.sqlite import SqliteStore
 from drengine.engine.state.records import RecordType as R
 from drengine.estate.recovery.outcome import ProtectionFacts, Verdict
 from drengine.evidence.controls import MISSING, all_controls, supports_of
-from drengine.evidence.controls.coverage import NOT_REVIEWED, Coverage, coverage_of
+from drengine.evidence.controls.coverage import NOT_REVIEWED, Coverage
 from drengine.evidence.controls.predicates import FOLLOW_UP_PREDICATES, PREDICATES
 from drengine.evidence.corrective_actions_store import STATED_START
 from drengine.evidence.event.identity import Event, EventRole, EventRun

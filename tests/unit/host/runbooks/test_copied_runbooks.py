@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 from support.memory_store import MemoryStore
+from support.periods import coverage_of
 
 from drengine.actions.registry import CATALOGUE, REGISTRY
 from drengine.common.clock import SystemClock
@@ -27,7 +28,6 @@ from drengine.estate.recovery.outcome import Verdict
 from drengine.estate.recovery.purpose import CREATES_HSM, Purpose, purpose_of, steps_that
 from drengine.estate.recovery.unpurged_hsm import unpurged_hsm
 from drengine.evidence.bundle.folder import read_sources
-from drengine.evidence.controls.coverage import coverage_of
 from drengine.evidence.report.readiness import is_check
 from drengine.evidence.report.run_paragraph import not_proved, summary_of
 from drengine.host.home import Home
