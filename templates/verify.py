@@ -1,4 +1,4 @@
-"""Verify a package or a sealed bundle with Python's standard library and openssl, nothing else.
+"""Verify a sealed bundle or a package with Python's standard library and openssl, nothing else.
 
     python3 verify.py PACKAGE TRUST [EARLIER ...] [--unsigned-decisions]
     python3 verify.py key trust TRUST NAME --public FILE [--sealer]
