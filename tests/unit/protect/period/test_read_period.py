@@ -1,6 +1,7 @@
 """The report of a period has the same events on every machine, and drops none silently."""
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -160,7 +161,7 @@ def test_many_events_fit_on_one_screen(team, monkeypatch):
     lines = team.command("alone", "report", "--period", "q4 2026").out.splitlines()
     assert len(lines) < 30
     assert all(len(line) <= 100 for line in lines if "/periods/" not in line)
-    assert lines[-1].endswith("drengine report --period 2026-Q4 --package 2026-Q4.zip")
+    assert "drengine report --period 2026-Q4 --package 2026-Q4.zip" in lines[-1]
 
 
 @pytest.mark.parametrize(
@@ -201,3 +202,21 @@ def test_archived_files_are_named_on_a_machine_that_lacks_them(team, monkeypatch
     with team.site.open() as kit:
         monkeypatch.setattr(Kit, "put_file", lambda *_: pytest.fail("it is in the kit already"))
         assert upload_team_records(kit, ())
+
+
+@pytest.mark.parametrize(
+    ("run_name", "advice"),
+    [("q4-2026", r"--period 2026-Q4 "), ("@latest", r"--period \d{4}-Q\d "), ("r-0123", "")],
+)
+def test_a_report_of_no_run_offers_a_period_if_one_may_be_meant(team, run_name, advice):
+    printed = team.command("alone", "report", run_name, code=3).err
+    assert re.search(advice, printed) if advice else "--period" not in printed
+
+
+def test_a_machine_without_a_kit_or_key_is_told_about_both(team):
+    printed = team.command("alone", "report", "--period", "2026-11")
+    assert "--kit" in printed.err
+    create_key, package = printed.out.splitlines()[-2:]
+    assert create_key.endswith("drengine key init signing.key")
+    assert package.endswith("--package 2026-11.zip --key signing.key")
+    assert "--kit" not in team.command("owner", "report", "--period", "2026-11").err
