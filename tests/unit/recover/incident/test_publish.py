@@ -190,7 +190,8 @@ def test_another_operator_takes_a_bundle_seals_an_ended_run_and_leaves_an_open_o
     assert team.gather(*expected) == expected
     assert team.gather(*expected, name="otto") == expected
     assert SEALED in team.store.documents(ended)
-    assert not team.site.home("olga").has_runs()
+    with team.site.home("olga").open(only_reads=True) as store:
+        assert not store.runs()
 
 
 def test_reviews_that_were_added_on_two_machines_reach_both(team):
