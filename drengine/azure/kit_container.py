@@ -15,8 +15,12 @@ _PART_BYTES: Final = MAX_BODY_BYTES // 2
 _SINGLE_PUT_BYTES: Final = 5000 * 1024 * 1024
 """Every blob is one Put Blob: the daily job's role isn't known to allow an upload in blocks."""
 _ARCHIVED: Final = ("BlobArchived", "BlobBeingRehydrated")
-_EXISTS: Final = ("BlobAlreadyExists", "ConditionNotMet", "UnauthorizedBlobOverwrite", *_ARCHIVED)
-"""The third is the response to the daily job, which may only add blobs."""
+_EXISTS: Final = (
+    *("BlobAlreadyExists", "ConditionNotMet", *_ARCHIVED),
+    "UnauthorizedBlobOverwrite",  # the response to the daily job, which may only add blobs
+    # Azure doesn't document whether it checks these or the condition first.
+    *("BlobImmutableDueToPolicy", "BlobImmutableDueToLegalHold"),
+)
 _FIRST_PAGE: Final = 50
 """Most readers want only the newest record, which is listed first."""
 

@@ -148,6 +148,8 @@ class _KitChecks:
         """
         complete = 0
         for name in names:
+            if self.kit.problem and name not in self._local_names:
+                continue  # the report names the outage, and not each check of all earlier years
             for result in self._read_all([name]):
                 yield result
                 if result.is_complete and not result.is_carried:

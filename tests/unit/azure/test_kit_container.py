@@ -22,11 +22,19 @@ from support.kits import Site, signer
 from drengine.azure import auth
 from drengine.azure.cloud import AzureCloud
 from drengine.azure.endpoints import Endpoints
+from drengine.azure.pipeline import Pipeline
 from drengine.azure.transport import MAX_BODY_BYTES, SharedTransport
-from drengine.common.errors import KitUnavailable
+from drengine.common.errors import AzureError, KitUnavailable
 from drengine.estate.azure_resources import StorageTarget
 from drengine.kit.open import KitUse
 from drengine.kit.publish import publish
+from drengine.kit.seals import (
+    PublishedSeal,
+    put_bundle_file,
+    put_seal,
+    read_bundle_file,
+    read_seals,
+)
 
 pytestmark = pytest.mark.tools("node")
 
@@ -194,3 +202,25 @@ async def test_a_delegated_sas_allows_only_its_permissions(container):
             refusals[permissions] = await cloud.storage.refusal_of_sas(target, any_counts=True)
     assert refusals["rl"] == ""
     assert "AuthorizationPermissionMismatch" in refusals["r"]
+
+
+def test_a_new_machine_reads_a_published_bundle(site):
+    with site.open() as kit:
+        seal = PublishedSeal("r-0123456789ab", "0" * 64, put_bundle_file(kit, b"archive"), {})
+        put_seal(kit, seal, signer("olga"))
+        assert kit.flush()
+    with site.open("new", words=site.words) as kit:
+        assert read_seals(kit) == read_seals(kit, seal.run) == [seal]
+        assert read_bundle_file(kit, seal.archive) == b"archive"
+
+
+@pytest.mark.parametrize("code", ["BlobImmutableDueToPolicy", "BlobImmutableDueToLegalHold"])
+def test_writing_an_immutable_file_again_is_no_outage(site, container, monkeypatch, code):
+    async def refuse(*_, **__):
+        raise AzureError("it is immutable", status=409, service_code=code)
+
+    container.upload_blob("bundles/file", b"text")
+    with site.open() as kit:
+        monkeypatch.setattr(Pipeline, "send", refuse)
+        assert kit.storage.create("bundles/file", b"text")
+        assert not kit.storage.create("bundles/file", b"other text")

@@ -193,6 +193,20 @@ def test_this_machines_copy_is_read_while_the_kit_is_down(site):
         assert read_checks(kit.home, kit, WEEK).summary == online
 
 
+def test_an_outage_during_the_report_names_only_the_checks_of_the_period(site, monkeypatch):
+    check_on(site, 0)
+    during = check_on(site, 2)
+    period = Period("days", START + DAY_MS, WEEK.end_ms)
+    with site.open() as kit:
+        shutil.rmtree(kit.local.files.root / CHECKS, ignore_errors=True)
+
+        def go_down(*_):
+            raise KitUnavailable("down")
+
+        monkeypatch.setattr(kit.storage, "read", go_down)
+        assert [record.name for record in read_checks(kit.home, kit, period).unread] == [during]
+
+
 def test_an_export_trusts_a_replaced_job_key_and_an_operator_who_has_left(site):
     check_on(site, 0)
     check_on(site, 1, by="otto")
