@@ -93,7 +93,8 @@ def _merge(home: Path, sections: _Sections, kit_id: str = "") -> list[Entry]:
     own, signed = list(_split(sections)), read_signed_entries(home)
     in_kit = [entry for entry in signed if kit_id in ("", entry.kit)]
     elsewhere = {entry.id for entry in own} - {entry.id for entry in in_kit}
-    return merge_entries([*own, *in_kit, *(each for each in signed if each.action in elsewhere)])
+    changed_elsewhere = (entry for entry in signed if entry.action in elsewhere)
+    return merge_entries([*own, *in_kit, *changed_elsewhere])
 
 
 def read_signed_entries(home: Path, kit_id: str = "") -> list[Entry]:
@@ -117,7 +118,7 @@ def keep_signed_entries(home: Path, kit_id: str, entries: Sequence[Entry]) -> No
     """Replace the stored entries of a kit with these, which the caller has verified."""
     file = kit_copy_folder(home, kit_id) / _SIGNED_FILE
     if entries != read_signed_entries(home, kit_id):
-        rows = [{**each.content, "origin": {KIT: kit_id, **each.signature}} for each in entries]
+        rows = [{**entry.content, "origin": {KIT: kit_id, **entry.signature}} for entry in entries]
         replace_file(file, canonical(rows))
 
 
@@ -204,20 +205,22 @@ def find_action(home: Path, name: str, kit_id: str = "") -> dict[str, Any]:
 def _find_opening(actions: Mapping[str, Mapping[str, Any]], name: str) -> str:
     """Return the id of the opening of the one action that `name` stands for."""
     long_names = {opening: long_name(row["id"], opening) for opening, row in actions.items()}
-    found = [
+    matches = [
         opening
         for opening, row in actions.items()
         if name.lower() in (row["id"].lower(), long_names[opening].lower())
     ]
-    if not found:
+    if not matches:
         raise InputError(f"there is no corrective action '{name}'", hint=LIST_ALL)
-    if len(found) > 1:
-        choices = (f"{long_names[each]} ({one_line(actions[each]['title'])})" for each in found)
+    if len(matches) > 1:
+        choices = (
+            f"{long_names[match]} ({one_line(actions[match]['title'])})" for match in matches
+        )
         raise InputError(
-            f"{len(found)} corrective actions have the id {name}; nothing was changed",
+            f"{len(matches)} corrective actions have the id {name}; nothing was changed",
             hint=f"Name one of them: {' or '.join(choices)}.",
         )
-    return found[0]
+    return matches[0]
 
 
 def change_action(
@@ -303,7 +306,7 @@ def add_details(home: Path, run: str, details: Mapping[str, object], by: str, at
     ]
     if rows:
         with _edit_file(home) as sections:
-            earlier = [each for each in _merge(home, sections) if each.fields.get("run") == run]
+            earlier = [entry for entry in _merge(home, sections) if entry.fields.get("run") == run]
             sections.setdefault("details", []).extend(_put_after(row, earlier) for row in rows)
 
 

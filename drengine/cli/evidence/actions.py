@@ -122,7 +122,8 @@ def _summarize_action(row: Mapping[str, Any], width: int, *, has_kit: bool) -> I
     line = f"{row['title']}  ({row['owner']}{due}){late}{'  not in the kit' if is_local else ''}"
     yield f"{row['name']:<{width}} {row['status']:<11} {line}"
     if last["status"] == "closed" or last.get("flaw"):
-        by = f" by {person}" if (person := name_person(last)) else ""
+        person = name_person(last)
+        by = f" by {person}" if person else ""
         flaw = f" (doesn't count: {last['flaw']})" if last.get("flaw") else ""
         note = f": {last['note']}" if last["note"] else ""
         yield " " * (width + 1) + one_line(f"{last['status']}{by} on {last['at'][:10]}{note}{flaw}")

@@ -3,6 +3,7 @@
 import shutil
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -145,16 +146,9 @@ def _format_answer(answer: Answer, most_details: int, width: int) -> Iterator[st
     details = list(answer.details[:most_details])
     if details and len(details) < len(answer.details):
         details[-1] += " (More in the record.)"
-    texts = [answer.text, *(f"· {detail}" for detail in details)]
-    first, *others = (
-        line
-        for text in texts
-        for line in textwrap.wrap(
-            one_line(text),
-            width - _LABEL_COLUMNS,
-            subsequent_indent="" if text is answer.text else "  ",
-            break_on_hyphens=False,
-        )
-    )
+    wrap = partial(textwrap.wrap, width=width - _LABEL_COLUMNS, break_on_hyphens=False)
+    first, *others = wrap(one_line(answer.text))
+    for detail in details:
+        others += wrap(one_line(f"· {detail}"), subsequent_indent="  ")
     yield f"{symbol} {answer.label:<{_LABEL_COLUMNS - 2}}{first}"
     yield from (" " * _LABEL_COLUMNS + line for line in others)
