@@ -224,5 +224,5 @@ def _send_result(mailbox: Mailbox, need: NeededCeremony, result: CeremonyResult)
     else:
         output.say(f"Next: take this file to {need.operator}, who saves it next to request.json:")
     output.say(f"  {file}")
-    output.say("\nIf the upload needs an approval, read these words aloud to its approver:")
+    output.say("\nIf asked, read these words aloud to the approver of the upload:")
     output.say(f"  {blob_words(sha256_hex(result.blob))}")
