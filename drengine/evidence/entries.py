@@ -148,13 +148,13 @@ def build_actions(entries: Iterable[Entry]) -> dict[str, dict[str, Any]]:
     everyone = Counter(text(opening.fields.get("id")) for opening in openings)
     # Other machines lack this one's acceptances, which therefore change no other action's name.
     tracked = Counter(
-        text(each.fields.get("id")) for each in openings if ACCEPTS not in each.fields
+        text(opening.fields.get("id")) for opening in openings if ACCEPTS not in opening.fields
     )
     actions = {}
     for opening in openings:
         action_id = text(opening.fields.get("id"))
         namesakes = everyone if ACCEPTS in opening.fields else tracked
-        history = [_describe_change(each) for each in (opening, *changes.get(opening.id, ()))]
+        history = [_describe_change(entry) for entry in (opening, *changes.get(opening.id, ()))]
         counted = [change["status"] for change in history if "flaw" not in change]
         actions[opening.id] = {
             **opening.fields,

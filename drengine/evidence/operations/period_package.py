@@ -185,7 +185,8 @@ def _list_check_doubts(checks: VerifiedChecks) -> list[str]:
         count = format_count(checks.unsigned, "daily check has", "daily checks have")
         doubts.append(f"{count} no signature, so you rely on the package's signer")
     # The checks without a signature are among those whose findings were derived.
-    if (derived := checks.summary.derived_checks - checks.unsigned) > 0:
+    derived = checks.summary.derived_checks - checks.unsigned
+    if derived > 0:
         count = format_count(derived, "daily check")
         doubts.append(f"for the findings of {count} of an earlier release, you rely on the signer")
     return doubts
