@@ -204,9 +204,8 @@ def test_a_package_from_any_machine_verifies_takes_a_sign_off_and_has_no_secret(
     environment = year.estate.environment
     secrets = [environment["PHRASE"].encode(), environment["AZURE_CLIENT_SECRET"].encode()]
     secrets += [b'"EncData"', b'"class":"routine"']
-    verifier = (ROOT / "templates/verify.py").read_bytes()  # it looks for the words "PRIVATE KEY"
     for name, data in files.items():
-        assert data == verifier or not SECRET.search(data), name
+        assert not SECRET.search(data), name
         assert [secret for secret in secrets if secret in data] == [], name
 
 
