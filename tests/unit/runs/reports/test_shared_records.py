@@ -4,12 +4,12 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 import pytest
 from replay.promised.release import NEWEST, released_code, why_not
+from support import launcher
 from support.journal_story import Story, make_plan
 from support.kit_changes import add, change_people, opened, revoke
 from support.kits import Site, public_key, signer
@@ -381,7 +381,7 @@ def test_the_last_release_reads_a_kit_with_hundreds_of_them_and_this_machines_fi
     with released_code(NEWEST) as root:
         words = ["actions", "list", "--kit", site.address, "-o", "json"]
         ended = subprocess.run(
-            [sys.executable, "-P", "-m", "drengine", *words],
+            launcher.real_command(*words),
             env={**os.environ, "PYTHONPATH": str(root), "DRENGINE_HOME": str(sam.home.folder)},
             capture_output=True,
             check=True,
